@@ -1,4 +1,4 @@
-//! What every production backend must do: the same tests for each, by [`tests_of`].
+//! Conformance tests for the production backends, instantiated for each by [`tests_of`].
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real threads and sockets, in real time")]
 
 use crate::{Backend, Conn, ConnRead, ConnWrite, Cores, CoresConfig, File, IoBuf, IoError, Listener, Open, Share, mailbox::mailbox};
@@ -157,12 +157,11 @@ impl Drop for Spinners {
     }
 }
 
-/// An executor that loses its CPU at the wrong moment parks with tasks in its queues; it must come back by itself. A hang
-/// is the failure.
+/// An executor that is preempted at the wrong moment parks with runnable tasks and must recover. The test hangs on failure.
 pub(crate) fn a_core_with_nothing_but_timers_goes_on_under_contention<B: Backend>() {
     let _spinners = Spinners::start();
     run(1, |rt: B, _| async move {
-        // Computing for up to more than a preemption, so that it often loses its CPU; and sleeping, so that it often parks.
+        // Spin for up to more than a preemption interval so that the thread is often preempted, and sleep so that it often parks.
         for n in 0..2_000_u64 {
             let began = std::time::Instant::now();
             while began.elapsed() < std::time::Duration::from_micros(n * 7919 % 1_500) {
@@ -176,8 +175,7 @@ pub(crate) fn a_core_with_nothing_but_timers_goes_on_under_contention<B: Backend
     });
 }
 
-/// glommio loses wake-ups of tasks in latency queues when the CPUs are contended; ours must not hang. The wait is
-/// bounded by the work, and the test runner's patience shows a hang.
+/// Cross-thread wake-ups must not be lost under CPU contention, as they are in glommio's latency queues. The test hangs on failure.
 pub(crate) fn foreign_wake_ups_arrive_under_contention<B: Backend>() {
     let rounds: u64 = std::env::var("SOAK_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
     let _spinners = Spinners::start();
@@ -215,7 +213,7 @@ pub(crate) fn busy_time_counts_from_the_start_however_often_it_is_asked_for<B: B
             }
             spun += rt.mono() - round;
             rt.yield_now().await;
-            // The loop adds up when it comes around, which sleeping makes it do.
+            // Busy time is updated once per event loop iteration; sleeping forces one.
             rt.sleep(Duration::from_micros(100)).await;
             assert!(rt.busy() >= last, "{} after {last}", rt.busy());
             last = rt.busy();
@@ -224,7 +222,7 @@ pub(crate) fn busy_time_counts_from_the_start_however_often_it_is_asked_for<B: B
     });
 }
 
-/// More operations than any ring has room for.
+/// Submits more operations than any ring can hold.
 pub(crate) fn thousands_of_reads_at_once_all_come_back<B: Backend>() {
     const BLOCKS: u64 = 64;
     run(1, |rt: B, dir| async move {
@@ -254,7 +252,7 @@ pub(crate) fn thousands_of_reads_at_once_all_come_back<B: Backend>() {
     });
 }
 
-/// What a future that is dropped has given to the kernel must stay until the kernel is done with it.
+/// The buffer of a dropped future must stay allocated until the kernel completes the operation.
 pub(crate) fn writes_that_are_given_up_leave_everything_else_alone<B: Backend>() {
     run(1, |rt: B, dir| async move {
         let file = rt.open(&dir.join("file"), Open::Create).await.expect("create");
@@ -279,7 +277,7 @@ pub(crate) fn writes_that_are_given_up_leave_everything_else_alone<B: Backend>()
     });
 }
 
-/// A peer hears of it, also while the other half still waits.
+/// The peer sees the close, even while the read half has a pending receive.
 pub(crate) fn dropped_connections_end_at_their_peers<B: Backend>() {
     run(1, |rt: B, _| async move {
         let listener = rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("listen");
@@ -306,8 +304,7 @@ pub(crate) fn dropped_connections_end_at_their_peers<B: Backend>() {
     });
 }
 
-/// Tasks that can wait get a part of a core that always has something to serve, and not the larger one. Not asked of glommio, whose shares go by
-/// time that a core has lost to others, too.
+/// Background tasks get a nonzero but minor share of a saturated core. Not run on glommio, whose shares also count time during which the thread was preempted.
 pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
     run(1, |rt: B, _| async move {
         let began = rt.mono();
@@ -315,7 +312,7 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
         for share in [Share::Serve, Share::Serve, Share::Background] {
             let (task, done) = (rt.clone(), done.clone());
             rt.spawn("busy", share, async move {
-                // Rounds, since the time of one depends on who else wants the CPU.
+                // Count iterations, because their duration depends on CPU contention.
                 let mut rounds = 0;
                 while task.mono() - began < 500_000_000 {
                     let round = task.mono();
@@ -337,7 +334,7 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
     });
 }
 
-/// The order among tasks that are ready. Not asked of glommio, which knows no such order.
+/// Checks the scheduling order of runnable tasks. Not run on glommio, which has no such order.
 pub(crate) fn who_comes_first_goes_before_those_who_wait_and_yields_to_them<B: Backend>() {
     run(1, |rt: B, _| async move {
         let (done, mut ran) = tokio::sync::mpsc::unbounded_channel();
@@ -363,9 +360,9 @@ pub(crate) fn who_comes_first_goes_before_those_who_wait_and_yields_to_them<B: B
 /// A socket that always has bytes to receive must not keep other tasks of the core from running.
 pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
     const BYTES: usize = 4 << 20;
-    /// Received at a time, so that the sender is always ahead.
+    /// Bytes per receive; small, so that the sender is always ahead.
     const PIECE_BYTES: usize = 64;
-    /// Far more than a slice of a core has time for.
+    /// Far more receives than fit into one time slice.
     const RECEIVES_BETWEEN_TURNS_MAX: usize = 10_000;
     run(1, |rt: B, _| async move {
         let listener = rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("listen");
@@ -396,7 +393,7 @@ pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
     });
 }
 
-/// Makes each of the tests above one of `$backend`.
+/// Instantiates the tests above for `$backend`.
 macro_rules! tests_of {
     ($backend:ty) => {
         crate::backend_tests::tests_of! { $backend:

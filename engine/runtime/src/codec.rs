@@ -1,9 +1,8 @@
-//! Little-endian reading that cannot run past the end, for every format of our own.
+//! Bounds-checked little-endian decoding for Millpond's own formats.
 //!
-//! A [`Reader`] answers [`Short`] instead of panicking, so parsers of foreign bytes are written straight down
-//! with `?`. Writing needs no helper: `bytes::BufMut` has `put_u32_le` and its kin.
+//! A [`Reader`] returns [`UnexpectedEof`] instead of panicking, so parsers of untrusted bytes can use `?`. For encoding, use `bytes::BufMut` (`put_u32_le` etc.).
 
-/// The bytes ended before the value did.
+/// The input ended in the middle of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{wanted} bytes wanted at byte {at}, {left} left")]
 pub struct Short {
@@ -15,7 +14,7 @@ pub struct Short {
     pub left: usize,
 }
 
-/// A cursor over foreign bytes.
+/// A cursor over untrusted bytes.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],

@@ -22,20 +22,19 @@ use std::{
 
 /// Exit code of a halted node: EX_SOFTWARE of sysexits.h.
 pub const EXIT_HALTED: i32 = 70;
-/// The file that each core reads before all others in a data directory.
+/// Name of the file that each core reads first in a data directory, to check direct I/O.
 pub(crate) const PROBE_NAME: &str = ".probe";
-/// Jobs that may wait for a thread of the pool.
+/// Maximum number of jobs queued for the thread pool.
 const POOL_QUEUE: usize = 64;
 
-/// What to start.
+/// Configuration of a node's cores.
 #[derive(Clone, Debug)]
 pub struct CoresConfig {
     /// The CPU of each core, as [`crate::placement`] plans them; `None` leaves it to the scheduler.
     pub cpus: Vec<Option<usize>>,
-    /// Threads of the pool beside the cores.
+    /// Number of threads in the blocking pool.
     pub pool_threads: usize,
-    /// An idle core looks for news for so long before it sleeps, while a disk is at work or a client is likely to come back; zero
-    /// saves the CPU that it takes.
+    /// Time that an idle core busy-polls before it sleeps, while disk I/O is in flight or a client request is expected. Zero disables polling and saves its CPU time.
     pub idle_poll: Duration,
     /// The seed of all randomness.
     pub seed: u64,
@@ -43,7 +42,7 @@ pub struct CoresConfig {
     pub data_dirs: Vec<PathBuf>,
 }
 
-/// Why no core could be started.
+/// Error starting the cores.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -57,9 +56,9 @@ pub enum StartError {
         "only {found} bytes of memory may be locked, {needed} are needed: raise the limit (`ulimit -l 8192`, or LimitMEMLOCK=8M in the unit)"
     )]
     Memlock {
-        /// What may be locked.
+        /// Current memlock limit, in bytes.
         found: u64,
-        /// What is needed.
+        /// Required limit, in bytes.
         needed: u64,
     },
     /// A data directory cannot be used.
@@ -67,7 +66,7 @@ pub enum StartError {
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
     /// A thread or an executor could not be started.
@@ -75,36 +74,36 @@ pub enum StartError {
     Core {
         /// The core.
         core: u16,
-        /// What the backend or the system said.
+        /// The backend or OS error.
         message: String,
     },
 }
 
-/// How a core is made, on the thread that will run it.
+/// Parameters for creating a core on its thread.
 #[derive(Clone, Copy, Debug)]
 pub struct CorePlan {
-    /// Its number.
+    /// The core's id.
     pub core: CoreId,
     /// Its CPU, if it is pinned.
     pub cpu: Option<usize>,
     /// How many cores there are.
     pub cores: usize,
-    /// How long it looks for news before it sleeps.
+    /// Time that the idle core busy-polls before it sleeps.
     pub idle_poll: Duration,
-    /// The seed of its randomness.
+    /// Seed of the core's random number generator.
     pub seed: u64,
 }
 
 /// A backend that runs cores on real threads.
 pub trait Backend: Rt {
-    /// A core that has been made and not been run.
+    /// The executor of a core that has been created but is not running yet.
     type Executor;
 
-    /// What must hold before any core is made.
+    /// Checks the backend's prerequisites, before any core is created.
     fn prepare() -> Result<(), StartError>;
-    /// Makes a core on this thread, which is pinned already, and whose memory comes from the right node.
+    /// Creates an executor on the current thread, which is already pinned and bound to its NUMA node.
     fn make(plan: &CorePlan) -> Result<Self::Executor, String>;
-    /// Runs a core until `main`, given its door, has ended.
+    /// Calls `main` with the core's runtime handle and runs the executor until it completes.
     fn run<T: 'static, Fut: Future<Output = T> + 'static>(
         executor: Self::Executor,
         plan: &CorePlan,
@@ -121,10 +120,9 @@ pub struct Cores<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Cores<T> {
-    /// Starts one core per configured CPU and runs `main` on each: on all or, with an error, on none. A panic in `main`
-    /// halts the node, as one in any task does.
+    /// Starts one core per configured CPU and runs `main` on each. On error, `main` runs on none. A panic in `main` halts the node, like a panic in any task.
     ///
-    /// A pinned core takes its memory from the NUMA node of its CPU. The limit of open files is raised as far as it goes.
+    /// A pinned core allocates from the NUMA node of its CPU. The open file limit is raised to the hard limit.
     pub fn start<B, F, Fut>(config: &CoresConfig, main: F) -> Result<Self, StartError>
     where
         B: Backend,
@@ -140,7 +138,7 @@ impl<T: Send + 'static> Cores<T> {
             let core = CoreId(u16::try_from(n).map_err(|_| StartError::Core { core: u16::MAX, message: "too many cores".into() })?);
             let seed = config.seed ^ (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
             let plan = CorePlan { core, cpu: *cpu, cores: config.cpus.len(), idle_poll: config.idle_poll, seed };
-            // With one node there is nothing to choose.
+            // No binding is needed with a single NUMA node.
             let node = cpu.and_then(|cpu| topology.node_of(cpu)).filter(|_| topology.nodes().len() > 1);
             let (main, pool, dirs, made) = (main.clone(), pool.clone(), config.data_dirs.clone(), made.clone());
             let (go, wait) = mpsc::channel::<()>();
@@ -164,7 +162,7 @@ impl<T: Send + 'static> Cores<T> {
             threads.push(thread.map_err(|e| StartError::Core { core: core.0, message: e.to_string() })?);
         }
         drop(made);
-        // A thread that ended without a report panicked, and has said why on stderr.
+        // A thread that exited without reporting has panicked; the message is on stderr.
         let ended = |_| StartError::Core { core: u16::MAX, message: "its thread ended while it was made".into() };
         for _ in &threads {
             reports.recv().map_err(ended)??;
@@ -176,7 +174,7 @@ impl<T: Send + 'static> Cores<T> {
         Ok(Self { threads })
     }
 
-    /// Waits for all cores to end; what each returned, in order, or why it ended otherwise.
+    /// Waits for all cores to exit and returns their results, in core order.
     pub fn join(self) -> Vec<Result<T, StartError>> {
         let outcome = |(n, thread): (usize, JoinHandle<Option<T>>)| {
             let ended = |message| StartError::Core { core: u16::try_from(n).unwrap_or(u16::MAX), message };
@@ -189,7 +187,7 @@ impl<T: Send + 'static> Cores<T> {
     }
 }
 
-/// What has to hold before any core starts.
+/// Checks prerequisites and sets process-wide limits before any core starts.
 fn prepare<B: Backend>(config: &CoresConfig) -> Result<(), StartError> {
     io_uring::IoUring::new(8).map_err(StartError::NoRing)?;
     B::prepare()?;
@@ -206,7 +204,7 @@ fn prepare<B: Backend>(config: &CoresConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Puts the calling thread where its core belongs.
+/// Pins the calling thread to the core's CPU and binds it to the NUMA node.
 fn settle_down(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
     if let Some(cpu) = plan.cpu {
         sys::run_on(&[cpu]).map_err(|e| format!("it cannot be pinned to CPU {cpu}: {e}"))?;
@@ -219,7 +217,7 @@ fn settle_down(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
     Ok(())
 }
 
-/// A core from its start to its end.
+/// Main task of a core: checks the data directories, then runs `main`.
 async fn life<B: Backend, T, Fut: Future<Output = T>>(rt: B, dirs: Vec<PathBuf>, main: impl Fn(B) -> Fut) -> T {
     warm_up(&rt, &dirs).await;
     match AssertUnwindSafe(async { main(rt.clone()).await }).catch_unwind().await {
@@ -228,8 +226,7 @@ async fn life<B: Backend, T, Fut: Future<Output = T>>(rt: B, dirs: Vec<PathBuf>,
     }
 }
 
-/// Reads a block in each data directory: whether direct I/O works there should be known before anything depends on it. glommio needs it
-/// also because its probe for polled I/O must meet a file with bytes in it.
+/// Reads one block in each data directory to verify early that direct I/O works. glommio also needs this, because its polled I/O probe requires a non-empty file.
 async fn warm_up<B: Backend>(rt: &B, dirs: &[PathBuf]) {
     use crate::{File, Open};
     for dir in dirs {
@@ -248,7 +245,7 @@ async fn warm_up<B: Backend>(rt: &B, dirs: &[PathBuf]) {
     }
 }
 
-/// Threads beside the cores, on CPUs that no core is pinned to where there are enough of them.
+/// Starts the blocking pool, on CPUs without a pinned core if there are enough of them.
 fn start_pool(config: &CoresConfig, topology: &Topology) -> io::Result<Pool> {
     let beside = placement::beside(topology, &config.cpus, config.pool_threads);
     Pool::new(config.pool_threads, POOL_QUEUE, move |_| {

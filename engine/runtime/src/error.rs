@@ -1,44 +1,44 @@
-//! What the world answers when it refuses.
+//! I/O errors of the runtime.
 
 use std::{io, path::PathBuf};
 
 /// Shorthand for results of the runtime.
 pub type Result<T, E = IoError> = std::result::Result<T, E>;
 
-/// A refused operation of disk, net or pool, with what we were doing.
+/// A failed disk, network or thread pool operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IoError {
     /// A file operation failed.
     #[error("{doing} {}: {source}", path.display())]
     Disk {
-        /// What we were doing, as a verb: "open", "write", "sync".
+        /// The operation, as a verb: "open", "write", "sync".
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// A socket operation failed; the connection is of no more use.
+    /// A socket operation failed; the connection is unusable.
     #[error("{doing}: {source}")]
     Net {
-        /// What we were doing, as a verb: "send", "connect to 127.0.0.1:7400".
+        /// The operation, as a verb: "send", "connect to 127.0.0.1:7400".
         doing: String,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// A position, length or buffer is not a whole number of blocks. Only our own bug does this.
+    /// A position, length or buffer is not block-aligned. This is always a bug in the caller.
     #[error("{doing} {}: position {position} and length {len} must be whole blocks of {block} bytes", path.display())]
     Unaligned {
         /// "read" or "write".
         doing: &'static str,
         /// The file.
         path: PathBuf,
-        /// Byte position asked for.
+        /// Requested byte position.
         position: u64,
-        /// Length in bytes asked for.
+        /// Requested length in bytes.
         len: usize,
-        /// The unit, in bytes.
+        /// Block size in bytes.
         block: usize,
     },
     /// A job given to [`crate::Rt::offload`] panicked; its result does not exist.

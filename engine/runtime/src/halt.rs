@@ -1,7 +1,6 @@
-//! Ending the process at once after a failure that it must not outlive.
+//! Immediate process exit after a fatal error.
 //!
-//! A node halts after a failed sync, for instance: what its cores do afterwards could contradict what is on disk. So the end must not depend
-//! on anything that may block or fail, such as a stderr that is closed, or a full pipe that no process reads.
+//! A node halts after a failed sync, for example, because further work could contradict the data on disk. The exit must not depend on anything that can block or fail, such as a closed stderr or a full pipe.
 #![expect(clippy::disallowed_methods, reason = "the thread ends with the process")]
 
 use crate::{CoreId, cores::EXIT_HALTED, sys};
@@ -17,8 +16,7 @@ const REPORT_WAIT: Duration = Duration::from_secs(1);
 
 static FLUSH_LOG: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
 
-/// Has `flush` called before the process ends, to write log lines that are still queued. It may block: the process does not wait for it for
-/// longer than a second. Only the first call has an effect.
+/// Registers `flush` to write queued log lines before a halt. It may block; the process waits at most one second. Only the first call has an effect.
 pub fn flush_log_with(flush: impl Fn() + Send + Sync + 'static) {
     let _ = FLUSH_LOG.set(Box::new(flush));
 }

@@ -1,21 +1,18 @@
-//! Hash maps whose order is the same in every run.
+//! Hash maps with a deterministic iteration order.
 //!
-//! std's `HashMap` is keyed anew in each process, so a loop over one would make two runs of one seed differ.
-//! These aliases fix the hasher: Fx, as rustc uses it, one multiplication per word. It does not resist an
-//! adversary who chooses keys so that they collide: maps keyed by strangers' bytes are `BTreeMap`s.
-//! The order of iteration is still arbitrary: sort before anything leaves the process.
+//! std's `HashMap` is randomly keyed per process, so iterating over one would make simulations irreproducible. These aliases use rustc's Fx hasher (one multiplication per word). It does not resist hash flooding: use `BTreeMap` for untrusted keys. The order is still arbitrary, so sort before anything leaves the process.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// A map with a fixed hasher. Keys must be our own numbers, not strangers' bytes.
+/// A map with a fixed hasher. Keys must not come from untrusted input.
 #[expect(clippy::disallowed_types, reason = "with a fixed hasher the order is the same in every run")]
 pub type FxHashMap<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<FxHasher>>;
 
-/// A set with a fixed hasher. Keys must be our own numbers, not strangers' bytes.
+/// A set with a fixed hasher. Keys must not come from untrusted input.
 #[expect(clippy::disallowed_types, reason = "with a fixed hasher the order is the same in every run")]
 pub type FxHashSet<K> = std::collections::HashSet<K, BuildHasherDefault<FxHasher>>;
 
-/// Odd, its bits without a pattern: the golden ratio of 2^64 as splitmix64 has it.
+/// 2^64 divided by the golden ratio, as in splitmix64: odd, with well-mixed bits.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The hasher of [`FxHashMap`]. The same bytes give the same hash on every machine and in every version.

@@ -1,4 +1,4 @@
-//! Numbers that could be swapped by mistake, each with a type of its own.
+//! Newtypes for numbers that could be confused.
 //!
 //! `Offset` counts records, `Index` and `Term` are Raft's. Byte positions are plain `u64` named `position`.
 
@@ -39,15 +39,15 @@ id! {
     GroupId(u64)
 }
 id! {
-    /// The place of an entry in a group's log, counted from 1; 0 stands before the first.
+    /// Index of an entry in a group's log, starting at 1; 0 means before the first entry.
     Index(u64)
 }
 id! {
-    /// Raft's term, counted from 1; 0 stands before the first election.
+    /// A Raft term, starting at 1; 0 means before the first election.
     Term(u64)
 }
 id! {
-    /// The place of a record in a partition, counted from 0, dense.
+    /// Offset of a record in a partition, starting at 0, without gaps.
     Offset(u64)
 }
 

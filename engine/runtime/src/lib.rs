@@ -1,16 +1,25 @@
-//! The only door to the world: cores, mesh, disk, net, clock and randomness.
+//! The runtime abstraction: cores, mesh, disk, network, clock and randomness.
 //!
-//! Everything above this room is generic over [`Rt`] and runs unchanged on its backends: in production a ring and a loop per core
-//! ([`ring`]: io_uring, O_DIRECT; or, in a build with the feature `glommio`, that library's), in tests the simulator (one thread, one
-//! seed, a faulty disk and network). io_uring is named in this crate alone, and no other crate asks for the time, for
-//! randomness, for a thread or for a file.
+//! All crates above this one are generic over [`Rt`] and run unchanged on each backend. Production uses one io_uring and event loop per core with O_DIRECT ([`ring`], or glommio with the feature `glommio`). Tests use the simulator: one thread, one seed, disk and network faults. No other crate accesses io_uring, clocks, randomness, threads or files directly.
 //!
-//! In reading order: [`ids`] the numbers that must not be swapped · [`limits`] sizes that the rooms agree on ·
-//! [`codec`] little-endian reading and writing that cannot run past the end · [`hash`] maps with a fixed hasher ·
-//! [`rt`] the traits · [`error`] what the world answers when it refuses ·
-//! [`mailbox`] bounded queues between threads · [`pool`] threads beside the cores · [`sys`] limits and bindings that the
-//! system keeps · [`topology`] the CPUs of this machine · [`placement`] which of them become cores · [`probe`] whether this
-//! machine can run a node · [`cores`] starting them · [`tls`] connections that nobody reads along · `paths` names of files · [`ring`] the production backend · [`sim`] the simulator.
+//! Modules, in reading order:
+//! - [`ids`]: newtypes for identifiers
+//! - [`limits`]: size limits shared between crates
+//! - [`codec`]: bounds-checked little-endian decoding
+//! - [`hash`]: maps with a fixed hasher
+//! - [`rt`]: the runtime traits
+//! - [`error`]: I/O errors
+//! - [`mailbox`]: bounded queues between threads
+//! - [`pool`]: thread pool for blocking work
+//! - [`sys`]: resource limits, CPU affinity and NUMA binding
+//! - [`topology`]: the machine's CPUs
+//! - [`placement`]: assignment of cores to CPUs
+//! - [`probe`]: checks that the machine can run a node
+//! - [`cores`]: starting the cores
+//! - [`tls`]: TLS connections
+//! - `paths`: file system metadata operations
+//! - [`ring`]: the production backend
+//! - [`sim`]: the simulator
 
 #[cfg(test)]
 mod backend_tests;

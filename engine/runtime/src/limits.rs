@@ -1,4 +1,4 @@
-//! Sizes that several rooms agree on. Relations between them are checked at compile time.
+//! Size limits shared between crates. Their relations are checked at compile time.
 
 /// Alignment and size unit, in bytes, of every O_DIRECT read and write. 4 KiB is the physical sector of today's disks;
 /// a logical sector of 512 would be accepted by some of them, and is not relied on.

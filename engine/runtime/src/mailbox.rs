@@ -1,8 +1,6 @@
-//! Bounded queues of owned messages, between cores and from foreign threads into a core.
+//! Bounded multi-producer, single-consumer queues between cores, and from other threads to a core.
 //!
-//! The same code on both backends: it stands on wakers alone. Many may send, one receives. A full queue makes senders
-//! wait in the order they came; nothing is dropped. When the receiver is gone, senders get their message back; when the
-//! last sender is gone and the queue is empty, the receiver gets `None`.
+//! They depend only on wakers, so they work on every backend. When the queue is full, senders wait in FIFO order; nothing is dropped. After the receiver is dropped, sending returns the message. After the last sender is dropped and the queue is drained, the receiver gets `None`.
 
 use crossbeam::queue::ArrayQueue;
 use futures_util::task::AtomicWaker;
@@ -18,7 +16,7 @@ use tokio::sync::Semaphore;
 
 struct Shared<M> {
     queue: ArrayQueue<M>,
-    /// One permit per free place.
+    /// One permit per free slot.
     room: Semaphore,
     receiver: AtomicWaker,
     senders: AtomicUsize,
@@ -31,16 +29,16 @@ pub struct Sender<M>(Arc<Shared<M>>);
 /// The receiving end.
 pub struct Receiver<M>(Arc<Shared<M>>);
 
-/// The queue is full; the message comes back.
+/// Error of a non-blocking send. Contains the unsent message.
 #[derive(Debug)]
 pub enum TrySendError<M> {
-    /// No room now.
+    /// The queue is full.
     Full(M),
-    /// Nobody will ever receive it.
+    /// The receiver was dropped.
     Closed(M),
 }
 
-/// Nobody will ever receive it; the message comes back.
+/// Error sending to a dropped receiver. Contains the unsent message.
 #[derive(Debug)]
 pub struct Closed<M>(pub M);
 
@@ -58,7 +56,7 @@ pub fn mailbox<M: Send>(capacity: usize) -> (Sender<M>, Receiver<M>) {
 }
 
 impl<M> Shared<M> {
-    /// Puts a message into a place whose permit was taken.
+    /// Enqueues a message for which a permit has been acquired.
     ///
     /// The receiver may be dropped at the same time. Each side first writes and then, behind a fence, reads what the other writes (the queue, the
     /// flag), so that at least one of the two sees the message and drops it. A message that stayed in the queue would keep its reply channel open, and
@@ -100,7 +98,7 @@ impl<M: Send> Sender<M> {
         }
     }
 
-    /// Sends, waiting for room. Dropped while it waits, it has sent nothing.
+    /// Sends a message, waiting for capacity. Cancel-safe: if dropped while waiting, nothing is sent.
     pub async fn send(&self, message: M) -> Result<(), Closed<M>> {
         match self.0.room.acquire().await {
             Ok(permit) if !self.0.receiver_gone.load(Ordering::Acquire) => {
@@ -142,7 +140,7 @@ impl<M: Send> Receiver<M> {
                 return Poll::Ready(Some(message));
             }
             self.0.receiver.register(cx.waker());
-            // A message or a farewell between the look and the registration would otherwise wake nobody.
+            // Check again, so that a send or the drop of the last sender just before the registration is not missed.
             let last_word = self.0.senders.load(Ordering::Acquire) == 0;
             match self.0.take() {
                 Some(message) => Poll::Ready(Some(message)),

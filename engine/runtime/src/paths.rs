@@ -1,4 +1,4 @@
-//! What is done to names of files and directories, by calls that block, on the pool: the same for every production backend.
+//! Blocking file system metadata operations, run on the thread pool. Shared by all production backends.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the door: here names are touched")]
 
 use crate::{IoError, Result, Space, pool::Pool, sys};
@@ -13,13 +13,12 @@ use std::{
 
 /// How long a call waits before it is repeated because the process has too many open files.
 const DESCRIPTOR_WAIT: Duration = Duration::from_millis(10);
-/// A warning is logged for each so many repetitions: every 10 s.
+/// Number of retries between warnings (10 s).
 const WAITS_PER_WARNING: u32 = 1000;
 
-/// A blocking call on a path; an error names it.
+/// Runs a blocking call on a path. Errors include the path.
 ///
-/// If no file descriptor is free, the call is repeated until one is: connections use them up, and their number is no fault of the disk. The wait holds a thread of the
-/// pool only for [`DESCRIPTOR_WAIT`] at a time, since files are closed there, too.
+/// Retries until a file descriptor is available, since exhaustion by connections is not a disk failure. Each wait occupies a pool thread only for [`DESCRIPTOR_WAIT`], because files are also closed on the pool.
 pub(crate) async fn call<T: Send + 'static>(
     pool: &Pool,
     doing: &'static str,

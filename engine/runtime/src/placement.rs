@@ -1,18 +1,16 @@
-//! On which CPU each core runs, and which CPUs are left for the threads beside them. Pure: the machine is an argument.
+//! Assigns cores and pool threads to CPUs, as a pure function of the topology.
 //!
-//! Cores go to distinct physical cores first, evenly over the NUMA nodes, and to second hardware threads only when somebody
-//! asks for more cores than there are physical ones. A plan for n cores is the beginning of the plan for n + 1, so that a
-//! core that stays keeps its node when others join.
+//! Cores go to distinct physical cores first, evenly across NUMA nodes. SMT siblings are used only if more cores are requested than there are physical cores. The plan for n cores is a prefix of the plan for n + 1, so existing cores keep their NUMA node when cores are added.
 
 use crate::topology::{Topology, list_text};
 use std::collections::BTreeMap;
 
-/// Which cores are wanted.
+/// The requested set of cores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// One per physical core, within what the process is granted of CPU time.
+    /// One per physical core, limited by the process's CPU quota.
     All,
-    /// So many.
+    /// A fixed number of cores.
     Count(usize),
     /// One on each of these CPUs, in this order.
     Cpus(Vec<usize>),
@@ -24,7 +22,7 @@ impl From<Option<usize>> for Wanted {
     }
 }
 
-/// Where a core runs.
+/// CPU and NUMA node of a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoreSpot {
     /// Its CPU; `None` leaves it to the scheduler.
@@ -33,19 +31,19 @@ pub struct CoreSpot {
     pub node: Option<usize>,
 }
 
-/// Why there is no plan.
+/// Error placing cores on CPUs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacementError {
     /// More cores than CPUs.
     #[error("{asked} cores are asked for, but only {} CPUs may be used ({})", allowed.len(), list_text(allowed))]
     TooMany {
-        /// How many.
+        /// Number of cores requested.
         asked: usize,
         /// The CPUs that may be used.
         allowed: Vec<usize>,
     },
-    /// No core at all.
+    /// Zero cores were requested.
     #[error("no core is asked for, and a node has at least one")]
     NoCore,
     /// A CPU that does not exist or was taken away from this process.
@@ -56,7 +54,7 @@ pub enum PlacementError {
         /// The CPUs that may be used.
         allowed: Vec<usize>,
     },
-    /// A CPU for two cores.
+    /// The same CPU is listed for two cores.
     #[error("CPU {cpu} is named twice")]
     Twice {
         /// The CPU.
@@ -65,7 +63,7 @@ pub enum PlacementError {
 }
 
 impl PlacementError {
-    /// What to do.
+    /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
@@ -80,12 +78,12 @@ impl PlacementError {
 /// Where all cores of a node run. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// Core by core.
+    /// Affinity of each core, in core order.
     pub spots: Vec<CoreSpot>,
 }
 
 impl Placement {
-    /// Places the cores that are wanted; with `pin` each on a CPU of its own, else where the scheduler likes.
+    /// Places the requested cores. With `pin` each gets its own CPU; otherwise the OS scheduler decides.
     pub fn plan(topology: &Topology, wanted: impl Into<Wanted>, pin: bool) -> Result<Self, PlacementError> {
         let order = preference(topology);
         let allowed = || topology.cpus().iter().map(|cpu| cpu.id).collect::<Vec<_>>();
@@ -121,8 +119,7 @@ impl Placement {
     }
 }
 
-/// The CPUs that no core is pinned to, for `threads` threads beside the cores; `None` leaves the threads to the scheduler:
-/// where they would crowd on fewer CPUs than they are, they would hold up what waits for them.
+/// Returns the CPUs without a pinned core, for `threads` pool threads. Returns `None` (no affinity) if no core is pinned, or if there are fewer such CPUs than threads, which would delay jobs.
 pub(crate) fn beside(topology: &Topology, cores: &[Option<usize>], threads: usize) -> Option<Vec<usize>> {
     if cores.iter().all(Option::is_none) {
         return None;
@@ -131,7 +128,7 @@ pub(crate) fn beside(topology: &Topology, cores: &[Option<usize>], threads: usiz
     (left.len() >= threads.max(1)).then_some(left)
 }
 
-/// All CPUs, the better ones first: by turns of the nodes, first threads of all physical cores before any second one.
+/// Returns all CPUs in order of preference: round-robin over NUMA nodes, all physical cores before any SMT sibling.
 fn preference(topology: &Topology) -> Vec<usize> {
     let mut met: BTreeMap<usize, usize> = BTreeMap::new();
     let mut turns: BTreeMap<(usize, Option<usize>), usize> = BTreeMap::new();

@@ -1,17 +1,15 @@
-//! Threads beside the cores, for what would hold a core: computing (compression, checks of large blocks), and calls that block
-//! (directories).
+//! Thread pool for work that would stall a core: CPU-bound jobs (compression, verifying large blocks) and blocking system calls (directory operations).
 //!
 //! ```text
 //!   compute -> queue -> a fixed number of threads, as batch work
 //!   call    -> queue -> a few threads
 //! ```
 //!
-//! Batch work (`SCHED_BATCH`) takes its fair share of the CPUs, and never takes one from a running core because it has become ready.
-//! It must not have less than that share: cores and jobs meet at locks, the allocator's above all, since what a job has
-//! allocated a core frees, and a core would wait for a thread that gets no time. With a low priority (nice 19, `SCHED_IDLE`) an ack beside a
-//! replay took ten to forty times as long. Calls have threads of their own, since the journal waits
-//! for some of them; and several, since removing or closing a large file can take long: behind one that did, an append waited 0.7 s.
-//! Queues are bounded, and callers wait for room. A job that panics answers an error; its thread goes on.
+//! Compute threads run under `SCHED_BATCH`: they get a fair CPU share but do not preempt a core when they wake up. A lower priority causes priority inversion, because cores and jobs share locks, mainly the allocator's (a core frees what a job allocated). With nice 19 or `SCHED_IDLE`, acknowledgements during a replay took 10 to 40 times longer.
+//!
+//! Blocking calls have separate threads because the journal waits for some of them. There are several because removing or closing a large file can be slow; an append queued behind one waited 0.7 s.
+//!
+//! Queues are bounded, and callers wait for capacity. A job that panics returns an error, and its thread keeps running.
 #![expect(clippy::disallowed_methods, reason = "this is the door: the threads behind Rt::offload")]
 
 use crate::{IoError, Result, sys};
@@ -27,7 +25,7 @@ use std::{
 };
 use tokio::sync::{Semaphore, oneshot};
 
-/// Threads for calls.
+/// Number of threads for blocking calls.
 const CALLERS: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -40,8 +38,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Starts `threads` threads that compute (at least 1) and a few for calls, each kind with room for `queue` jobs that nobody has
-    /// begun (at least 1). `on_start` runs first on each thread, with its number: the place to choose CPUs.
+    /// Starts `threads` compute threads (at least 1) and a few for blocking calls. Each kind queues up to `queue` jobs (at least 1). Each thread first calls `on_start` with its number, e.g. to set its CPU affinity.
     pub fn new(threads: usize, queue: usize, on_start: impl Fn(usize) + Send + Sync + 'static) -> std::io::Result<Self> {
         let threads = threads.max(1);
         let on_start = Arc::new(on_start);
@@ -55,27 +52,27 @@ impl Pool {
         Ok(Self { computing, calls: Lane::start("calls", CALLERS, queue, move |n| on_start(threads + n))? })
     }
 
-    /// Runs `job`, which computes. It does not run if the caller is dropped before a thread takes it.
+    /// Runs a CPU-bound job. The job is skipped if the future is dropped before it starts.
     pub async fn compute<T: Send + 'static>(&self, name: &'static str, job: impl FnOnce() -> T + Send + 'static) -> Result<T> {
         self.computing.run(name, true, job).await
     }
 
-    /// Runs `job`, which blocks in the system and hardly computes.
+    /// Runs a job that blocks in system calls and uses little CPU.
     pub async fn call<T: Send + 'static>(&self, name: &'static str, job: impl FnOnce() -> T + Send + 'static) -> Result<T> {
         self.calls.run(name, false, job).await
     }
 
-    /// Whether a job that computes is under way or waits for its turn.
+    /// Whether a compute job is running or queued.
     pub(crate) fn is_computing(&self) -> bool {
         self.computing.at_work.load(Ordering::Relaxed) > 0
     }
 
-    /// Has a thread for calls run `job`, which nobody waits for; it runs here if there is no room.
+    /// Runs a blocking job in the background, or inline if the queue is full.
     pub fn call_later(&self, job: impl FnOnce() + Send + 'static) {
         match Arc::clone(&self.calls.room).try_acquire_owned() {
             Ok(room) => self.calls.put(Box::new(move || {
                 drop(room);
-                // A panic has been printed, and has nobody else to be told to.
+                // The panic has been printed, and there is no caller to return it to.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             })),
             Err(_) => job(),
@@ -83,12 +80,12 @@ impl Pool {
     }
 }
 
-/// Threads that take from one queue.
+/// A job queue and its worker threads.
 #[derive(Clone)]
 struct Lane {
     jobs: channel::Sender<Job>,
     room: Arc<Semaphore>,
-    /// Jobs that somebody waits for and that have not ended.
+    /// Number of awaited jobs that are queued or running.
     at_work: Arc<AtomicUsize>,
 }
 
@@ -109,7 +106,7 @@ impl Lane {
         Ok(Self { jobs, room: Arc::new(Semaphore::new(queue)), at_work: Arc::default() })
     }
 
-    /// Gives a job, for which there is room, to the threads.
+    /// Enqueues a job for which a permit has been acquired.
     fn put(&self, job: Job) {
         self.jobs.send(job).expect("the threads of the pool live as long as the pool");
     }
@@ -133,7 +130,7 @@ impl Lane {
             }
             let outcome = catch_unwind(AssertUnwindSafe(job));
             at_work.fetch_sub(1, Ordering::Relaxed);
-            // Nobody to answer is fine: the caller was dropped.
+            // A send error only means that the caller was dropped.
             let _ = answer.send(outcome);
         });
         self.put(boxed);
@@ -145,7 +142,7 @@ impl Lane {
     }
 }
 
-/// What a panic said.
+/// Extracts the message from a panic payload.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     panic
         .downcast_ref::<&str>()

@@ -1,8 +1,6 @@
-//! The traits of the door. All futures are `!Send`: a task lives and dies on the core that spawned it.
+//! The runtime traits. All futures are `!Send`: a task stays on the core that spawned it.
 //!
-//! Backends differ in nothing that a caller may rely on: both refuse unaligned disk access by the same check
-//! ([`check_aligned`]), neither promises that a write lasts before [`File::sync`] has returned, and neither
-//! promises that a created, renamed or removed name lasts before [`Rt::sync_dir`] has.
+//! All backends give the same guarantees. They reject unaligned disk access ([`check_aligned`]). A write is durable only after [`File::sync`] returns, and a create, rename or remove only after [`Rt::sync_dir`] returns.
 
 use crate::{CoreId, IoError, Result, limits::BLOCK_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -15,17 +13,17 @@ use std::{
     time::Duration,
 };
 
-/// Nanoseconds of a clock that never goes back, from an arbitrary start.
+/// Monotonic time in nanoseconds since an arbitrary start.
 pub type Nanos = u64;
 
-/// Which of a core's task queues a task runs in.
+/// Scheduling class of a task, which selects its run queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// As [`Share::Serve`], but before all of it: what all others wait for, and what is short. The journal's writer.
+    /// Like [`SchedulingClass::Serve`], but runs first. For short tasks that others wait for, such as the journal writer.
     First,
-    /// Requests, Raft: what somebody is waiting for. 1000 shares.
+    /// Latency-sensitive work: requests, Raft. 1000 shares.
     Serve,
-    /// Settling, compaction, retention: what can wait. 100 shares.
+    /// Deferrable work: flushes, compaction, retention. 100 shares.
     Background,
 }
 
@@ -40,16 +38,16 @@ pub enum Open {
     Create,
 }
 
-/// What a file system has left, in bytes.
+/// Free and total space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Free for us.
+    /// Space available to this process.
     pub free: u64,
-    /// In all.
+    /// Total size.
     pub total: u64,
 }
 
-/// One core's door to the world. Cheap to clone.
+/// The runtime of one core: clocks, randomness, tasks, files and sockets. Cheap to clone.
 pub trait Rt: Clone + 'static {
     /// A file opened by [`Rt::open`].
     type File: File;
@@ -66,22 +64,19 @@ pub trait Rt: Clone + 'static {
     fn wall_ms(&self) -> i64;
     /// 64 seeded random bits. Not for secrets.
     fn rand(&self) -> u64;
-    /// Whether others have wanted this core's CPU lately: what can be left undone without harm, such as compression, is better left then. False where that is
-    /// not known.
+    /// Whether this core's CPU has recently been contended, in which case optional work such as compression should be skipped. False if unknown.
     fn is_crowded(&self) -> bool;
 
     /// Waits at least `d`.
     fn sleep(&self, d: Duration) -> impl Future<Output = ()> + 'static;
-    /// Lets others run, always.
+    /// Yields to other tasks unconditionally.
     fn yield_now(&self) -> impl Future<Output = ()> + 'static;
-    /// Lets others run if this task has had its turn; to be called at least every 200 µs of computing.
+    /// Yields if the time slice has expired. Call it at least every 200 µs of computation.
     fn yield_if_needed(&self) -> impl Future<Output = ()> + 'static;
 
-    /// Starts a detached task on this core. A panic in it halts the node: tasks share state with their
-    /// neighbours, and half an update is worse than a restart.
+    /// Spawns a detached task on this core. A panic in it halts the node, because it may leave state shared with other tasks half updated.
     fn spawn(&self, name: &'static str, share: Share, task: impl Future<Output = ()> + 'static);
-    /// Runs `job` on a thread of the pool beside the cores: compression and whatever else would hold a core for
-    /// more than about 200 µs. The pool's queue is bounded; callers wait for room.
+    /// Runs `job` on the thread pool. Use it for work that would block a core for more than about 200 µs, such as compression. The queue is bounded; callers wait for capacity.
     fn offload<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -92,11 +87,11 @@ pub trait Rt: Clone + 'static {
 
     /// Opens a file for O_DIRECT access.
     fn open(&self, path: &Path, how: Open) -> impl Future<Output = Result<Self::File>>;
-    /// Renames a file, replacing what bore the name.
+    /// Renames a file, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> impl Future<Output = Result<()>>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> impl Future<Output = Result<()>>;
-    /// How many names a file has: more than one after a crash, if a file system may bring back the old name of a file that was renamed.
+    /// Returns a file's hard link count. It can exceed 1 after a crash if the file system restores the old name of a renamed file.
     fn links(&self, path: &Path) -> impl Future<Output = Result<u64>>;
     /// Creates a directory and its parents; existing ones are fine.
     fn create_dir_all(&self, dir: &Path) -> impl Future<Output = Result<()>>;
@@ -104,17 +99,16 @@ pub trait Rt: Clone + 'static {
     fn remove_dir(&self, dir: &Path) -> impl Future<Output = Result<()>>;
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> impl Future<Output = Result<Vec<String>>>;
-    /// Makes the names in a directory last.
+    /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> impl Future<Output = Result<()>>;
-    /// What the file system of `dir` has left.
+    /// Returns the free and total space of the file system of `dir`.
     fn space(&self, dir: &Path) -> impl Future<Output = Result<Space>>;
 
     /// Connects. `TCP_NODELAY` is on.
     fn dial(&self, to: SocketAddr) -> impl Future<Output = Result<Self::Conn>>;
     /// Listens with `SO_REUSEPORT`, so that several cores may share an address. Port 0 picks one.
     fn listen(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>>;
-    /// The same, where nobody else listens: an address that anybody shares is refused, and from then on nobody can share this one. Backends that serve no clients of
-    /// the real world may share it all the same.
+    /// Listens without `SO_REUSEPORT`: fails if the address is in use, and prevents others from binding it. Backends that serve no real clients may still share the address.
     fn listen_alone(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>> {
         self.listen(at)
     }
@@ -136,30 +130,27 @@ pub trait File: 'static {
     fn buf(&self, capacity: usize) -> Self::Buf;
     /// Up to `len` bytes from `position`; fewer only at the end of the file.
     fn read_at(&self, position: u64, len: usize) -> impl Future<Output = Result<Self::Read>>;
-    /// Writes all of `buf` or fails; what a failed write left is not known. A dropped future may still have written. Large ones may be
-    /// written piece by piece, so that other writes get between.
+    /// Writes all of `buf`. After an error the range's contents are undefined, and a dropped future may still write. Large writes may be split so that others can interleave.
     fn write_at(&self, position: u64, buf: Self::Buf) -> impl Future<Output = Result<()>>;
     /// Returns once everything whose `write_at` returned before this call is on stable media (fdatasync).
     /// After an error nothing may be assumed of unsynced writes, and a later success does not cover them.
     fn sync(&self) -> impl Future<Output = Result<()>>;
-    /// Writes all of `buf` over a part of the file, and returns once that is on stable media. What was written before is not covered. After
-    /// an error nothing may be assumed of it.
+    /// Overwrites part of the file with `buf` and returns once that data is durable. Earlier writes are not synced. After an error the range's contents are undefined.
     ///
-    /// A file that grows needs [`File::write_at`] and [`File::sync`] instead: ext4 before Linux 6.7 records the new length after it has
-    /// reported the write as synced (fixed by Linux commit 91562895f803), so that a power cut takes what was appended.
+    /// To extend a file, use [`File::write_at`] and [`File::sync`] instead. ext4 before Linux 6.7 updates the length after reporting the write as synced (fixed by Linux commit 91562895f803), so a power failure can lose the appended data.
     fn write_synced_at(&self, position: u64, buf: Self::Buf) -> impl Future<Output = Result<()>> {
         async move {
             self.write_at(position, buf).await?;
             self.sync().await
         }
     }
-    /// Cuts or extends (with zeros) the file.
+    /// Truncates the file or extends it with zeros.
     fn truncate(&self, len: u64) -> impl Future<Output = Result<()>>;
-    /// Closes it, with the error that dropping would hide.
+    /// Closes the file and returns any error, which dropping would ignore.
     fn close(self) -> impl Future<Output = Result<()>>;
 }
 
-/// Aligned memory that is written front to back, so that no byte that nobody wrote ever reaches a disk.
+/// An aligned buffer that is filled sequentially, so uninitialised bytes never reach the disk.
 pub trait IoBuf: 'static {
     /// Bytes written so far: what `write_at` writes. Must be whole blocks then.
     fn len(&self) -> usize;
@@ -167,15 +158,15 @@ pub trait IoBuf: 'static {
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// Bytes that fit in all.
+    /// Total capacity in bytes.
     fn capacity(&self) -> usize;
     /// Appends. Panics past the capacity: the caller sized the buffer.
     fn put(&mut self, bytes: &[u8]);
     /// Appends `n` zeros.
     fn put_zeros(&mut self, n: usize);
-    /// What has been written, to patch a header into.
+    /// Returns the bytes written so far, e.g. to patch a header.
     fn filled(&mut self) -> &mut [u8];
-    /// Takes back what lies behind the first `len` bytes. Panics if there are fewer.
+    /// Shortens the buffer to `len` bytes. Panics if it holds fewer.
     fn truncate(&mut self, len: usize);
     /// Appends zeros up to the next whole block.
     fn pad_to_block(&mut self) {
@@ -184,7 +175,7 @@ pub trait IoBuf: 'static {
     }
 }
 
-/// Plain memory, for what no disk writes from: it grows past its capacity.
+/// An unaligned, growable buffer for data that is not written to disk directly.
 impl IoBuf for Vec<u8> {
     fn len(&self) -> usize {
         Self::len(self)
@@ -224,32 +215,31 @@ pub trait Conn: 'static {
     fn local(&self) -> SocketAddr;
     /// Two halves for two tasks. The socket closes when both are dropped.
     fn split(self) -> (Self::Read, Self::Write);
-    /// Does what an accepted connection begins with before its first byte: nothing, or a TLS handshake, for which it waits as long as the
-    /// other end takes. One that was dialled is open.
+    /// Performs the TLS handshake of an accepted connection, if any, without a timeout. Outgoing connections are already open.
     fn open(self) -> impl Future<Output = Result<Self>>
     where
         Self: Sized,
     {
         std::future::ready(Ok(self))
     }
-    /// What an open connection has shown of itself.
+    /// Returns the transport security of an open connection.
     fn shown(&self) -> Shown {
         Shown::Plain
     }
-    /// The distinguished name of the client that it belongs to, if it has shown a certificate that says so.
+    /// Returns the distinguished name from the client's certificate, if it presented one.
     fn name(&self) -> Option<Rc<str>> {
         None
     }
 }
 
-/// What a connection has shown of itself before its first byte.
+/// Encryption and peer authentication established by a connection's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shown {
-    /// Nothing: it is in the clear.
+    /// Plaintext.
     Plain,
-    /// Nobody reads along; who the other end is is not known.
+    /// Encrypted; the peer is not authenticated as a node.
     Encrypted,
-    /// And the other end is a node of this cluster.
+    /// Encrypted; the peer is authenticated as a node of this cluster.
     Node,
 }
 
@@ -269,15 +259,15 @@ pub trait ConnWrite: 'static {
 
 /// A listening socket.
 pub trait Listener: 'static {
-    /// What it accepts.
+    /// The type of accepted connections.
     type Conn;
-    /// Where it listens, with the port that was picked.
+    /// Returns the bound address, including the assigned port.
     fn local(&self) -> SocketAddr;
     /// The next connection.
     fn accept(&self) -> impl Future<Output = Result<Self::Conn>>;
 }
 
-/// The one check of disk access that both backends make.
+/// Checks that a disk access is block-aligned. Used by all backends.
 pub fn check_aligned(doing: &'static str, path: &Path, position: u64, len: usize) -> Result<()> {
     if position.is_multiple_of(BLOCK_BYTES as u64) && len.is_multiple_of(BLOCK_BYTES) {
         return Ok(());
@@ -285,7 +275,7 @@ pub fn check_aligned(doing: &'static str, path: &Path, position: u64, len: usize
     Err(IoError::Unaligned { doing, path: PathBuf::from(path), position, len, block: BLOCK_BYTES })
 }
 
-/// Where sending stands after `sent` more bytes.
+/// Returns the buffer index and the position in that buffer after `sent` more bytes.
 pub(crate) fn advance(pieces: &[Bytes], mut piece: usize, mut within: usize, mut sent: usize) -> (usize, usize) {
     while sent > 0 {
         let left = pieces[piece].len() - within;
@@ -298,8 +288,7 @@ pub(crate) fn advance(pieces: &[Bytes], mut piece: usize, mut within: usize, mut
     (piece, within)
 }
 
-/// Time until the clock next stands at a whole multiple of `every`, or the one after if that is next to nothing. Tasks that look at
-/// something now and then and sleep for this do so together, on all cores of a node, and an idle node sleeps undisturbed in between.
+/// Returns the time until the next multiple of `every`, or the one after if the next is imminent. This aligns the periodic tasks of all cores, so an idle node wakes up less often.
 pub fn to_next<R: Rt>(rt: &R, every: Duration) -> Duration {
     let every = u64::try_from(every.as_nanos()).unwrap_or(u64::MAX).max(1);
     let left = every - rt.mono() % every;

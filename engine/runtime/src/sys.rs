@@ -1,5 +1,4 @@
-//! Questions and orders to the system that have no safe face in our dependencies: limits of the process, where a thread
-//! runs and where its memory comes from, whether the clock is kept.
+//! Safe wrappers for system calls that our dependencies do not cover: resource limits, CPU affinity, NUMA policy and clock synchronisation status.
 #![expect(unsafe_code, reason = "these system calls have no safe face in our dependencies")]
 
 use std::{
@@ -23,7 +22,7 @@ const WORD_BITS: usize = u64::BITS as usize;
 /// A soft limit and the hard one above it, in the unit of the limit; `u64::MAX` is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
-    /// What holds now.
+    /// The limit in effect.
     pub soft: u64,
     /// How far this process may raise it.
     pub hard: u64,
@@ -41,14 +40,13 @@ pub fn open_files() -> Limit {
     limit(libc::RLIMIT_NOFILE)
 }
 
-/// Lets nobody but the owner of the process read files and directories that it creates from now on.
+/// Sets the umask so that new files and directories are accessible only to their owner.
 pub fn create_private_files() {
-    // SAFETY: sets a number of the process, and cannot fail.
+    // SAFETY: takes no pointers and cannot fail.
     unsafe { libc::umask(0o077) };
 }
 
-/// Raises the limit of open files as far as this process may, and returns what holds then. A connection is a file, so
-/// the usual 1024 would be a bound on clients.
+/// Raises the open file limit to the hard limit and returns the new value. The usual 1024 would limit the number of connections.
 pub fn raise_open_files() -> io::Result<u64> {
     let Limit { soft, hard } = open_files();
     if soft >= hard {
@@ -64,7 +62,7 @@ pub fn raise_open_files() -> io::Result<u64> {
 
 fn limit(resource: libc::__rlimit_resource_t) -> Limit {
     let mut found = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `found` has room for the answer; both resources exist on every Linux, so that the call cannot fail.
+    // SAFETY: `found` is valid for writes. Both resources exist on every Linux, so the call cannot fail.
     unsafe { libc::getrlimit(resource, &raw mut found) };
     Limit { soft: found.rlim_cur, hard: found.rlim_max }
 }
@@ -72,7 +70,7 @@ fn limit(resource: libc::__rlimit_resource_t) -> Limit {
 /// The CPUs that the calling thread may run on, ascending: what a cgroup, `taskset` or a container left of the machine's.
 pub fn allowed_cpus() -> io::Result<Vec<usize>> {
     let mut mask = [0_u64; CPUS_MAX / WORD_BITS];
-    // SAFETY: the mask has room for as many bytes as are announced, and any bits are a valid mask.
+    // SAFETY: the mask has the size passed, and any bit pattern is valid.
     let failed = unsafe { libc::sched_getaffinity(0, size_of_val(&mask), mask.as_mut_ptr().cast()) };
     if failed != 0 {
         return Err(io::Error::last_os_error());
@@ -97,23 +95,20 @@ pub fn run_on(cpus: &[usize]) -> io::Result<()> {
     }
 }
 
-/// Makes the calling thread batch work (`SCHED_BATCH`): when it becomes ready it waits for its turn, and interrupts nobody.
+/// Sets `SCHED_BATCH` on the calling thread, so that it does not preempt others when it wakes up.
 pub fn be_batch() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: 0 is the calling thread, and the call only reads the parameter.
     if unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Has the allocator keep what is freed for the next who asks, instead of giving it back to the system and fetching it anew,
-/// page by page: buffers of a server come and go all the time, and its budgets bound them already. False if the allocator takes
-/// no such advice.
+/// Configures the allocator to retain freed memory, which avoids faulting it in again. The server allocates buffers constantly, and its budgets already bound them. Returns false if the allocator does not support this.
 pub fn keep_freed_memory() -> bool {
     #[cfg(target_env = "gnu")]
     {
-        /// Blocks from this size on, the largest that it takes, are still mapped one by one, in bytes.
+        /// The mmap threshold in bytes: the largest value that glibc accepts.
         const MAPPED_FROM: libc::c_int = 32 << 20;
-        /// An arena grows by so much address space at a time, in bytes: a heap of a thread. With less, glibc gives heaps back
-        /// that have become empty.
+        /// Arena growth step in bytes: the size of one per-thread heap. With less, glibc releases empty heaps.
         const GROW_BY: libc::c_int = 64 << 20;
         let advice = [(libc::M_MMAP_THRESHOLD, MAPPED_FROM), (libc::M_TRIM_THRESHOLD, libc::c_int::MAX), (libc::M_TOP_PAD, GROW_BY)];
         // SAFETY: takes two numbers, and locks the allocator itself.
@@ -134,7 +129,7 @@ pub fn prefer_node(node: usize) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("NUMA node {node} is beyond the {NODES_MAX} that are supported")));
     };
     *word |= 1 << (node % WORD_BITS);
-    // SAFETY: the mask is as long as announced (the kernel reads one bit less than it is told), and the call only reads it.
+    // SAFETY: the mask has the size passed (the kernel reads `maxnode - 1` bits), and the call only reads it.
     let failed = unsafe { libc::syscall(libc::SYS_set_mempolicy, libc::MPOL_PREFERRED, mask.as_ptr(), NODES_MAX + 1) };
     if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -143,7 +138,7 @@ pub fn prefer_node(node: usize) -> io::Result<()> {
 pub fn space(path: &Path) -> io::Result<crate::Space> {
     let name = CString::new(path.as_os_str().as_bytes())?;
     let mut stat = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `name` is a C string and `stat` has room for the answer.
+    // SAFETY: `name` is a C string and `stat` is valid for writes.
     if unsafe { libc::statvfs(name.as_ptr(), stat.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -152,20 +147,20 @@ pub fn space(path: &Path) -> io::Result<crate::Space> {
     Ok(crate::Space { free: stat.f_bavail * stat.f_frsize, total: stat.f_blocks * stat.f_frsize })
 }
 
-/// A counter that a thread can wait for and others can add to.
+/// Creates an eventfd.
 pub fn eventfd() -> io::Result<OwnedFd> {
     // SAFETY: takes two numbers; what it returns is a new descriptor, or -1.
     let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor is open and nobody else's.
+    // SAFETY: the descriptor is open and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Closes a file, with the error that dropping would hide.
+/// Closes a file and returns any error, which dropping would ignore.
 pub fn close(file: OwnedFd) -> io::Result<()> {
-    // SAFETY: the descriptor was the file's alone, which has given it up.
+    // SAFETY: `into_raw_fd` transfers exclusive ownership of the descriptor.
     if unsafe { libc::close(file.into_raw_fd()) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -175,20 +170,20 @@ pub(crate) fn exit_now(code: i32) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-/// What the kernel says of how the wall clock is kept.
+/// Synchronisation status of the wall clock, from adjtimex(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockState {
-    /// Whether a daemon keeps it in step with others.
+    /// Whether a time daemon synchronises the clock.
     pub synchronised: bool,
-    /// The largest error that daemon admits, in µs.
+    /// Maximum error reported by the daemon, in µs.
     pub error_us_max: u64,
 }
 
-/// Asks the kernel how the wall clock is kept.
+/// Returns the synchronisation status of the wall clock.
 pub fn clock_state() -> io::Result<ClockState> {
-    // SAFETY: an all-zero timex is valid, and asks without changing.
+    // SAFETY: an all-zero timex is valid and makes the call read-only.
     let mut timex: libc::timex = unsafe { MaybeUninit::zeroed().assume_init() };
-    // SAFETY: `timex` has room for the answer.
+    // SAFETY: `timex` is valid for writes.
     let state = unsafe { libc::adjtimex(&raw mut timex) };
     if state < 0 {
         return Err(io::Error::last_os_error());
@@ -200,7 +195,7 @@ pub fn clock_state() -> io::Result<ClockState> {
 #[cfg(test)]
 mod tests;
 
-/// A thread that can be had out of the system call that it sleeps in.
+/// Handle for interrupting a thread's blocking system call.
 #[derive(Clone, Copy, Debug)]
 pub struct Sleeper(libc::pid_t);
 
@@ -208,7 +203,7 @@ impl Sleeper {
     /// The calling thread. From now on SIGURG interrupts system calls of this process, and does nothing else.
     pub fn here() -> io::Result<Self> {
         extern "C" fn nothing(_: libc::c_int) {}
-        // SAFETY: all zeros are a valid sigaction: no flags, so that calls are not begun anew, and no signals blocked.
+        // SAFETY: an all-zero sigaction is valid: no flags (so no `SA_RESTART`) and no blocked signals.
         let mut action: libc::sigaction = unsafe { MaybeUninit::zeroed().assume_init() };
         action.sa_sigaction = nothing as extern "C" fn(libc::c_int) as usize;
         // SAFETY: the handler touches nothing, so it may run at any moment; the old action is not asked for.
@@ -219,7 +214,7 @@ impl Sleeper {
         Ok(Self(unsafe { libc::gettid() }))
     }
 
-    /// Interrupts it: what it sleeps in fails with EINTR.
+    /// Makes the thread's current blocking system call fail with EINTR.
     pub fn interrupt(self) {
         // SAFETY: a signal to a thread of this process, whose handler does nothing; a thread that has ended is an error, no harm.
         let _ = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), self.0, libc::SIGURG) };

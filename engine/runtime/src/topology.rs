@@ -1,8 +1,6 @@
-//! Which CPUs this process may use, which of them share a physical core, and which memory is near to them.
+//! CPU topology: the CPUs available to this process, their physical cores and their NUMA nodes.
 //!
-//! Read once at start by whoever plans cores ([`crate::placement`]). hwloc is
-//! asked first (feature `numa`); where it is not built in or fails, /sys is read, and where that is silent too, each CPU
-//! of the affinity mask is taken for a core of its own. CPUs that a cgroup, a container or `taskset` took away are not in here.
+//! Read at startup for [`crate::placement`]. Uses hwloc (feature `numa`) and falls back to /sys. If neither works, each CPU in the affinity mask counts as a physical core. CPUs excluded by a cgroup, container or `taskset` are omitted.
 #![expect(clippy::disallowed_methods, reason = "it looks at the machine, and no core runs it")]
 
 use crate::sys;
@@ -23,7 +21,7 @@ pub struct Cpu {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
     cpus: Vec<Cpu>,
-    /// How many CPUs' worth of time the process is granted, which a container may set below the number of CPUs.
+    /// CPU quota of the process, in CPUs. A container may set it below the number of CPUs.
     granted: usize,
 }
 
@@ -37,10 +35,10 @@ impl Topology {
         Self::new(found, &allowed, granted)
     }
 
-    /// Of `found`, the `allowed` CPUs. An allowed CPU that was not found is a core of its own.
+    /// Restricts `found` to the `allowed` CPUs. An allowed CPU that was not found counts as a separate physical core.
     fn new(found: Vec<Cpu>, allowed: &[usize], granted: usize) -> Self {
         let known = |id: usize| found.iter().find(|cpu| cpu.id == id).copied();
-        // Beyond any number of a core that was found.
+        // Greater than every known core number.
         let alone = found.iter().map(|cpu| cpu.core + 1).max().unwrap_or(0);
         let mut cpus: Vec<Cpu> = allowed.iter().map(|&id| known(id).unwrap_or(Cpu { id, core: alone + id, node: None })).collect();
         if cpus.is_empty() {
@@ -56,7 +54,7 @@ impl Topology {
         &self.cpus
     }
 
-    /// How many CPUs' worth of time the process is granted.
+    /// Returns the CPU quota of the process, in CPUs.
     #[must_use]
     pub fn granted(&self) -> usize {
         self.granted
@@ -68,13 +66,13 @@ impl Topology {
         self.cpus.iter().map(|cpu| cpu.core).collect::<BTreeSet<_>>().len()
     }
 
-    /// The NUMA nodes near to the CPUs, ascending.
+    /// Returns the NUMA nodes of the CPUs, ascending.
     #[must_use]
     pub fn nodes(&self) -> Vec<usize> {
         self.cpus.iter().filter_map(|cpu| cpu.node).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// The NUMA node near to a CPU.
+    /// Returns the NUMA node of a CPU.
     #[must_use]
     pub fn node_of(&self, cpu: usize) -> Option<usize> {
         self.cpus.iter().find(|c| c.id == cpu)?.node
@@ -109,7 +107,7 @@ fn of_hwloc(read: &hwlocality::Topology) -> Vec<Cpu> {
     read.objects_with_type(ObjectType::PU).filter_map(cpu).collect()
 }
 
-/// What the kernel tells below `root` (normally /sys) of the CPUs `ids`.
+/// Reads the topology of the CPUs `ids` from sysfs at `root` (normally /sys).
 fn from_sys(root: &Path, ids: &[usize]) -> Vec<Cpu> {
     let list = |path: &Path| fs::read_to_string(path).ok().and_then(|text| parse_list(&text));
     let mut nodes = Vec::new();
@@ -122,7 +120,7 @@ fn from_sys(root: &Path, ids: &[usize]) -> Vec<Cpu> {
     nodes.sort();
     let cpu = |&id: &usize| {
         let siblings = list(&root.join(format!("devices/system/cpu/cpu{id}/topology/thread_siblings_list")));
-        // A core goes by the first of its CPUs.
+        // A core is identified by its first CPU.
         let core = siblings.and_then(|list| list.first().copied()).unwrap_or(id);
         let node = nodes.iter().find(|(_, cpus)| cpus.contains(&id)).map(|(node, _)| *node);
         Cpu { id, core, node }
@@ -130,7 +128,7 @@ fn from_sys(root: &Path, ids: &[usize]) -> Vec<Cpu> {
     ids.iter().map(cpu).collect()
 }
 
-/// Most numbers that a list of CPUs or nodes is believed to have.
+/// Exclusive upper bound on the numbers in a CPU or node list.
 const LIST_MAX: usize = 1 << 16;
 
 /// The numbers of a list as the kernel writes it, `0-3,8`, ascending.

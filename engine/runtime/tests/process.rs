@@ -1,7 +1,6 @@
-//! What a process of cores does as a whole: what it costs while it idles, and how it ends.
+//! Process-level tests of the cores: idle CPU use and exit behaviour.
 //!
-//! Each test runs its part in a child (this program again, told its part by a variable), since other tests of the same
-//! process would be counted, or ended, with it.
+//! Tests re-execute this binary as a child, selected by an environment variable, so that other tests are neither measured nor terminated with them.
 #![expect(clippy::disallowed_methods, reason = "real processes, in real time")]
 
 use millpond_runtime::{
@@ -18,12 +17,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Tells a child its part.
+/// Environment variable with the child's role.
 const PART: &str = "MILLPOND_TEST_PART";
-/// And where it may write.
+/// Environment variable with the child's scratch directory.
 const DIR: &str = "MILLPOND_TEST_DIR";
 
-/// Runs the test `test` again in a child with a part to play.
+/// Runs `test` in a child process with the role `part`.
 fn child(test: &str, part: &str) -> Output {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let program = env::current_exe().expect("this program");
@@ -32,7 +31,7 @@ fn child(test: &str, part: &str) -> Output {
     command.output().expect("the child was started")
 }
 
-/// In a child: its part, and its directory.
+/// Returns the role and scratch directory if this process is a child.
 fn part() -> Option<(String, PathBuf)> {
     Some((env::var(PART).ok()?, env::var_os(DIR)?.into()))
 }
@@ -76,7 +75,7 @@ fn idle_cores_take_less_than_a_hundredth_of_their_cpus() {
     assert!(share < 0.01, "each idle core takes {:.2} % of a CPU", share * 100.0);
 }
 
-/// Runs a child that panics on one of its two cores while the other would go on for long; how it ended.
+/// Runs a child that panics on one of its two cores, and checks that the whole process halts.
 fn panicking(test: &str, part: &str) {
     let output = child(test, part);
     let said = String::from_utf8_lossy(&output.stderr);
@@ -84,7 +83,7 @@ fn panicking(test: &str, part: &str) {
     assert!(said.contains("the node halts") && said.contains("on purpose"), "{said}");
 }
 
-/// Plays the part of [`panicking`]; the other core sleeps far longer than any test runs.
+/// The child side of [`panicking`]. The other core sleeps longer than any test runs.
 fn panic_on_core_0(dir: &Path, panics: impl Fn(&RingRt) + Clone + Send + 'static) {
     let main = move |rt: RingRt| {
         let panics = panics.clone();
@@ -115,7 +114,7 @@ fn a_panic_in_a_core_ends_the_process() {
 }
 
 #[test]
-fn pinned_cores_stay_where_they_were_put_and_the_pool_where_it_has_room() {
+fn cores_are_pinned_and_the_pool_uses_spare_cpus() {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let config = config(1, true, dir.path());
     let cpu = config.cpus[0].expect("pinned");
@@ -133,7 +132,7 @@ fn pinned_cores_stay_where_they_were_put_and_the_pool_where_it_has_room() {
 }
 
 #[test]
-fn cores_that_cannot_all_be_made_are_not_started_at_all() {
+fn no_core_runs_if_one_fails_to_start() {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let mut config = config(1, true, dir.path());
     config.cpus.push(Some(usize::MAX / 2));
@@ -148,7 +147,7 @@ fn cores_that_cannot_all_be_made_are_not_started_at_all() {
     assert!(!ran.load(std::sync::atomic::Ordering::SeqCst), "the core that could be made ran");
 }
 
-/// Runs the part of `test` in a child whose stderr `with_stderr` gets; its exit code, or `None` if it still runs after 20 s.
+/// Runs `test` in a child and passes its stderr to `with_stderr`. Returns the exit code, or `None` after 20 s.
 fn exit_code(test: &str, with_stderr: impl FnOnce(std::process::ChildStderr)) -> Option<i32> {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let mut command = Command::new(env::current_exe().expect("this program"));

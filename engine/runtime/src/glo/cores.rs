@@ -1,4 +1,4 @@
-//! Making and running one executor.
+//! Creates and runs a glommio executor.
 
 use super::{Counted, GloRt, Shared, pulse::Pulse};
 use crate::{
@@ -23,7 +23,7 @@ const PREEMPT: Duration = Duration::from_millis(1);
 const RING_DEPTH: usize = 512;
 /// Registered memory of an executor where memlock allows it, in bytes. It is registered with each of its three rings.
 const IO_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// What glommio wants of RLIMIT_MEMLOCK at the least, in bytes.
+/// Minimum RLIMIT_MEMLOCK that glommio requires, in bytes.
 const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 impl Backend for GloRt {

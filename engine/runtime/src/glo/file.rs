@@ -14,8 +14,7 @@ pub struct GloFile {
     pub(super) path: PathBuf,
 }
 
-/// Aligned memory of the core, registered with its ring where the pool had room. `filled` bounds what leaves it: the
-/// memory behind is uninitialised and is never read.
+/// An aligned buffer, registered with the core's ring if the buffer pool had space. Memory past `filled` is uninitialised and never read.
 pub struct GloBuf {
     memory: DmaBuffer,
     filled: usize,
@@ -104,8 +103,7 @@ impl File for GloFile {
 }
 
 impl GloFile {
-    /// Goes on after a short write, which is legal and rare: a signal, or a disk that is about to be full. What is
-    /// written again is whole blocks, from the last one that was written whole.
+    /// Resumes after a short write, which is legal but rare (a signal, or a nearly full disk). Restarts after the last completely written block.
     async fn write_rest(&self, position: u64, bytes: &[u8], mut done: usize) -> Result<()> {
         while done < bytes.len() {
             let from = done - done % BLOCK_BYTES;

@@ -1,12 +1,10 @@
-//! The backend on glommio: one of its executors per core, io_uring, O_DIRECT. In a build with the feature `glommio`.
+//! The glommio backend (feature `glommio`): one executor per core, io_uring, O_DIRECT.
 //!
-//! glommio 0.9 has faults that are guarded here and nowhere else:
-//! - an executor that loses its CPU at the wrong moment goes to sleep with tasks in its queues, timers and all: a thread
-//!   wakes each of them again and again ([`pulse`]);
-//! - tasks in queues whose latency matters can lose wake-ups from foreign threads: both queues are of the other kind;
-//! - the first file that an executor opens on a device is probed for polled I/O, and an empty one breaks all later
-//!   reads: each executor first opens a non-empty file in each data directory (see [`crate::cores`]);
-//! - a panic in a task would take the executor down and leave the others running: every task is caught, and halts the node.
+//! All workarounds for bugs in glommio 0.9 are here:
+//! - An executor preempted at the wrong moment parks with runnable tasks, including timers. A watchdog thread wakes it periodically ([`pulse`]).
+//! - Tasks in latency-sensitive queues can lose cross-thread wake-ups. Neither of our queues is latency-sensitive.
+//! - The first file that an executor opens on a device is probed for polled I/O, and an empty file breaks all later reads. Each executor first opens a non-empty file in each data directory (see [`crate::cores`]).
+//! - A task panic would stop one executor and leave the others running. Panics are caught and halt the node.
 #![expect(clippy::disallowed_methods, reason = "this is the door: here the world is touched")]
 
 mod cores;
@@ -36,7 +34,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// The door of one core.
+/// Runtime handle of one glommio core.
 #[derive(Clone)]
 pub struct GloRt {
     shared: Rc<Shared>,
@@ -52,7 +50,7 @@ struct Shared {
     counted: Cell<Counted>,
 }
 
-/// What a core has done since its start. glommio counts from the last time that it was asked.
+/// Cumulative statistics of a core. glommio resets its own on every read.
 #[derive(Clone, Copy, Default)]
 struct Counted {
     busy: Duration,
@@ -67,7 +65,7 @@ fn net_error(doing: impl Into<String>, error: GlommioError<()>) -> IoError {
     IoError::Net { doing: doing.into(), source: system_error(error) }
 }
 
-/// The system's own words: glommio wraps some errors with a path and a descriptor that we name better.
+/// Extracts the OS error, dropping the path and descriptor that glommio adds to some errors.
 fn system_error(error: GlommioError<()>) -> io::Error {
     match error {
         GlommioError::IoError(source) | GlommioError::EnhancedIoError { source, .. } => source,
@@ -76,7 +74,7 @@ fn system_error(error: GlommioError<()>) -> io::Error {
 }
 
 impl GloRt {
-    /// Nobody else may ask glommio for its statistics: that sets them back.
+    /// Returns the cumulative statistics. Must be the only reader of glommio's statistics, because reading resets them.
     fn counted(&self) -> Counted {
         let since = glommio::executor().executor_stats();
         let before = self.shared.counted.get();
@@ -108,7 +106,7 @@ impl Rt for GloRt {
         self.shared.random.borrow_mut().next_u64()
     }
 
-    // It is not known here.
+    // This backend does not measure CPU contention.
     fn is_crowded(&self) -> bool {
         false
     }

@@ -20,7 +20,7 @@ use std::{
     task::Poll,
 };
 
-/// Pieces smaller than this are gathered by copying; larger ones go to the kernel where they lie.
+/// Maximum number of buffers per sendmsg(2) call.
 const PIECES_PER_CALL_MAX: usize = 512;
 
 type Shared = Rc<RefCell<TcpStream>>;
@@ -99,7 +99,7 @@ impl ConnWrite for GloWrite {
             let sent = match raw::send_gathered(fd, &pieces[piece..until], within) {
                 Ok(n) => n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-                // The socket's buffer is full: one plain write waits for room and makes some progress.
+                // The send buffer is full: a plain write waits for space and makes some progress.
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                     poll_fn(|cx| Pin::new(&mut *self.stream.borrow_mut()).poll_write(cx, &pieces[piece][within..])).await.map_err(failed)?
                 }
@@ -111,7 +111,7 @@ impl ConnWrite for GloWrite {
     }
 
     fn shutdown(&mut self) {
-        // An error means that the peer was faster.
+        // An error means that the peer has already closed the connection.
         let _ = raw::shutdown(self.stream.borrow().as_raw_fd(), Shutdown::Both);
     }
 }

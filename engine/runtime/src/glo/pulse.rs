@@ -1,12 +1,8 @@
-//! The pulse: a thread beside each executor that wakes it again and again, since glommio 0.9 can put one to sleep that has work to do.
+//! A watchdog thread per executor that wakes it periodically, because glommio 0.9 can park an executor that has runnable tasks.
 //!
-//! Before each round `LocalExecutor::run` arms the preemption timer, then runs task queues until one asks to be preempted. If
-//! the thread loses its CPU between the two for as long as that timer, the round ends before the first task, and says
-//! "nothing ran" just as it does when there is nothing to run. The executor then parks, with tasks in its queues. Nothing of
-//! its own wakes it: the timers of those tasks have fired, so that even a task that sleeps in a loop (which is what the heartbeat
-//! was once) lies in a queue and is waited for by nobody. What helps is a wake-up from outside.
+//! Before each iteration, `LocalExecutor::run` arms the preemption timer and then runs task queues until preemption is due. If the thread is descheduled between the two steps for the length of that timer, the iteration ends before the first task and reports that nothing ran, as if it were idle. The executor then parks with tasks queued. Their timers have already fired, so even a task that sleeps in a loop cannot wake it. Only an external wake-up can.
 //!
-//! An executor that falls asleep so in its very first round has no task yet that could be woken: its thread is interrupted.
+//! If this happens in the first iteration there is no task to wake yet, so the thread is interrupted with a signal.
 
 use crate::sys::Sleeper;
 use std::{
@@ -21,21 +17,20 @@ use std::{
     time::Duration,
 };
 
-/// Time between two beats: how long an executor can oversleep.
+/// Interval between wake-ups, which bounds the length of a stall.
 const BEAT: Duration = Duration::from_millis(10);
-/// The same once the core has been idle for [`IDLE_AFTER`] beats. A beat costs a core up to 0.2 ms of CPU, most of it in
-/// the system calls around its sleep: 2 % of a CPU at ten milliseconds, for nothing.
+/// Interval once the core has been idle for [`IDLE_AFTER`] wake-ups. A wake-up costs up to 0.2 ms of CPU, mostly in system calls around the sleep: 2 % of a CPU at a 10 ms interval.
 const IDLE_BEAT: Duration = Duration::from_millis(50);
 const IDLE_AFTER: u32 = 20;
-/// A core that has not noticed a beat gets another after so many: a wake-up that waits takes memory.
+/// Number of intervals before an unacknowledged wake-up is repeated. Each pending wake-up uses memory.
 const REPEAT: u32 = 16;
 
 #[derive(Default)]
 enum Heart {
-    /// The core's thread has not come to run its executor.
+    /// The core's thread has not started its executor yet.
     #[default]
     Early,
-    /// It has, and the executor has run no task yet.
+    /// The executor has started but has not run a task yet.
     Starting(Sleeper),
     Beating(Waker),
     /// The core has ended.
@@ -45,9 +40,9 @@ enum Heart {
 #[derive(Default)]
 struct Shared {
     heart: Mutex<Heart>,
-    /// The last beat was noticed.
+    /// Whether the core has acknowledged the last wake-up.
     noticed: AtomicBool,
-    /// Tasks that the core had run by then, the noticing among them.
+    /// Number of tasks that the core had run by then, including the acknowledging task.
     ran: AtomicU64,
 }
 
@@ -57,7 +52,7 @@ impl Shared {
     }
 }
 
-/// The pulse of one core. When it is dropped, in the core's own thread, the core is woken no more.
+/// The watchdog of one core. Dropping it, on the core's thread, stops the wake-ups.
 pub struct Pulse(Arc<Shared>);
 
 impl Drop for Pulse {
@@ -81,8 +76,7 @@ impl Pulse {
         Ok(())
     }
 
-    /// Is woken with every beat, and does nothing but notice; never ends. To be spawned on the core, of which `ran` tells how
-    /// many tasks it has run.
+    /// Returns a task, to be spawned on the core, that acknowledges each wake-up and never completes. `ran` returns the number of tasks that the core has run.
     pub(super) fn heart(&self, ran: impl Fn() -> u64 + 'static) -> impl Future<Output = ()> + 'static {
         let shared = Arc::clone(&self.0);
         poll_fn(move |cx| {
@@ -97,14 +91,14 @@ impl Pulse {
     }
 }
 
-/// What the thread knows of the core.
+/// The watchdog thread's view of the core.
 #[derive(Clone, Default)]
 struct Known {
-    /// Beats since the last that the core noticed.
+    /// Intervals since the last acknowledged wake-up.
     unnoticed: u32,
     /// Tasks that it had run then.
     ran: u64,
-    /// Beats that it noticed in a row without running anything else.
+    /// Consecutive wake-ups between which the core ran no other task.
     idle: u32,
 }
 
@@ -143,7 +137,7 @@ mod tests {
     use super::*;
     use std::sync::mpsc;
 
-    /// What an executor does that falls asleep in its first round: it waits in its ring, and nobody knows of a task to wake.
+    /// Imitates an executor that parks in its first iteration: it blocks in its ring and has no task to wake.
     #[test]
     fn a_core_that_falls_asleep_before_its_first_task_is_interrupted() {
         let pulse = Pulse::start().expect("a thread");

@@ -1,4 +1,4 @@
-//! The few calls that need `unsafe`, each with a safe face.
+//! Safe wrappers for the few calls that need `unsafe`.
 #![expect(unsafe_code, reason = "uninitialised spare capacity and sendmsg have no safe face in our dependencies")]
 
 use bytes::{BufMut, Bytes, BytesMut};

@@ -36,7 +36,7 @@ fn keeps_the_order_of_each_sender_and_loses_nothing() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_a_lost_receiver_gives_back() {
+fn send_returns_the_message_when_full_or_closed() {
     let (sender, mut receiver) = mailbox(2);
     sender.try_send(1).expect("room");
     sender.try_send(2).expect("room");

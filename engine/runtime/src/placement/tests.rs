@@ -12,7 +12,7 @@ mod synthetic {
     use crate::topology::tests::{synthetic, within};
 
     #[test]
-    fn two_nodes_take_turns_and_second_threads_come_last() {
+    fn numa_nodes_alternate_and_smt_siblings_come_last() {
         let two = synthetic("NUMANode:2 Core:4 PU:2");
         assert_eq!(cpus(&two, Wanted::All), [0, 8, 2, 10, 4, 12, 6, 14]);
         assert_eq!(cpus(&two, Wanted::Count(3)), [0, 8, 2]);
@@ -45,13 +45,13 @@ mod synthetic {
 }
 
 #[test]
-fn a_node_with_fewer_cpus_is_used_up_and_the_others_go_on() {
+fn uneven_numa_nodes_are_fully_used() {
     let uneven = machine(&[(0, 0, 0), (1, 1, 1), (2, 2, 1), (3, 3, 1)]);
     assert_eq!(cpus(&uneven, Wanted::All), [0, 1, 2, 3]);
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_the_facts() {
+fn invalid_selection_is_rejected_with_details() {
     let two = machine(&[(2, 0, 0), (3, 1, 0)]);
     let refused = |wanted: Wanted| Placement::plan(&two, wanted, true).expect_err("refused").to_string();
     assert_eq!(refused(Wanted::Count(3)), "3 cores are asked for, but only 2 CPUs may be used (2-3)");
@@ -64,7 +64,7 @@ fn what_cannot_be_is_refused_with_the_facts() {
 }
 
 #[test]
-fn named_cpus_keep_their_order_and_unpinned_ones_are_nowhere() {
+fn listed_cpus_keep_their_order_and_unpinned_cores_have_no_affinity() {
     let two = machine(&[(0, 0, 0), (1, 0, 0)]);
     assert_eq!(cpus(&two, Wanted::Cpus(vec![1, 0])), [1, 0]);
     let plan = Placement::plan(&two, Some(2), false).expect("a plan");
@@ -73,7 +73,7 @@ fn named_cpus_keep_their_order_and_unpinned_ones_are_nowhere() {
 }
 
 #[test]
-fn threads_beside_the_cores_stay_off_them_where_there_is_room() {
+fn pool_threads_use_spare_cpus_if_there_are_enough() {
     let four = machine(&[(0, 0, 0), (1, 0, 0), (2, 1, 0), (3, 1, 0)]);
     assert_eq!(beside(&four, &[Some(0), Some(2)], 2), Some(vec![1, 3]));
     assert_eq!(beside(&four, &[Some(0), Some(2)], 3), None, "three threads on two CPUs would crowd");
@@ -82,8 +82,7 @@ fn threads_beside_the_cores_stay_off_them_where_there_is_room() {
 }
 
 proptest! {
-    /// Whatever the machine: distinct allowed CPUs, physical cores first, nodes even as far as they reach, and a longer
-    /// plan begins with every shorter one.
+    /// On any machine, a plan uses distinct allowed CPUs, takes physical cores first, balances NUMA nodes where possible, and is a prefix of every longer plan.
     #[test]
     fn plans_hold_on_any_machine(shape in prop::collection::vec((0..6_usize, 1..4_usize), 1..24)) {
         let mut all = Vec::new();

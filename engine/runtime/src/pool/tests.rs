@@ -2,7 +2,7 @@ use super::*;
 use futures_lite::future::block_on;
 use std::sync::mpsc;
 
-/// The scheduling policy of the calling thread, as the system tells it; 3 is SCHED_BATCH.
+/// Returns the scheduling policy of the calling thread; 3 is SCHED_BATCH.
 fn policy() -> i64 {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux");
     let behind_name = stat.rsplit(") ").next().expect("a name in parentheses");
@@ -31,10 +31,10 @@ fn computing_is_batch_work_and_calls_have_threads_of_their_own() {
     let failed = block_on(pool.compute("panic", || panic!("on purpose")));
     assert!(matches!(failed, Err(IoError::JobPanicked { job: "panic", .. })), "{failed:?}");
     assert_eq!(block_on(pool.compute("after", || 7)).expect("the thread goes on"), 7);
-    // A call that takes long holds up nobody.
+    // A slow call does not block other calls.
     let (go, wait) = mpsc::channel::<()>();
     pool.call_later(move || {
-        // An error is how it is let go.
+        // Dropping the sender releases the job.
         let _ = wait.recv();
     });
     assert_eq!(block_on(pool.call("beside", || 5)).expect("runs"), 5);

@@ -1,4 +1,4 @@
-//! The clocks: whether reading them is cheap, whether they go sensibly, and whether somebody keeps the wall clock.
+//! Clock checks: cost of a read, drift and time synchronisation.
 
 use super::{Check, Root};
 use crate::sys::{self, ClockState};
@@ -9,15 +9,15 @@ use std::{
 
 /// Clock sources that are read without a system call.
 const QUICK: [&str; 5] = ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "riscv_clocksource"];
-/// How long both clocks are watched.
+/// Duration over which the two clocks are compared.
 const WATCH: Duration = Duration::from_millis(50);
-/// How far the clocks may part meanwhile.
+/// Maximum drift between the clocks during the comparison.
 const PART_MAX: Duration = Duration::from_millis(5);
-/// Readings in a row.
+/// Number of clock reads to time.
 const READINGS: u32 = 20_000;
-/// A reading that takes longer costs more than what it is for.
+/// Warning threshold for the duration of one clock read.
 const READING_MAX: Duration = Duration::from_nanos(1_000);
-/// 2024-01-01, in seconds since 1970: before we were written.
+/// Earliest plausible wall clock time (2024-01-01), in Unix seconds.
 const WRITTEN_S: u64 = 1_704_067_200;
 
 pub(super) fn checks(root: &Root) -> Vec<Check> {
@@ -51,13 +51,13 @@ pub(super) fn reading(source: Option<&str>, each: Duration) -> Check {
     }
 }
 
-/// What both clocks did while they were watched.
+/// Result of comparing the monotonic clock and the wall clock.
 pub(super) struct Watched {
-    /// The monotonic clock went so far.
+    /// Elapsed monotonic time.
     pub(super) mono: Duration,
-    /// The wall clock went so far; `None` if it went back.
+    /// Elapsed wall clock time; `None` if the clock went backwards.
     pub(super) wall: Option<Duration>,
-    /// Its reading at the end, since 1970; `None` if that is before.
+    /// Unix time at the end; `None` if before 1970.
     pub(super) now: Option<Duration>,
 }
 

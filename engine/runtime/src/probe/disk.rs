@@ -1,4 +1,4 @@
-//! The disk of the data directory: the file system, direct I/O, room, and what a sync costs.
+//! Checks of the data directory's disk: file system, direct I/O, free space and sync latency.
 
 use super::{Check, Root, bytes_text};
 use crate::{Space, limits::BLOCK_BYTES, sys};
@@ -12,15 +12,15 @@ use std::{
 
 /// Blocks that are written and synced one by one.
 const SYNCS: usize = 64;
-/// A disk so slow that it cannot do them in this time is known well enough.
+/// Time limit for the sync measurement.
 const SYNCS_WITHIN: Duration = Duration::from_secs(5);
-/// A node starts with less, and stops taking records soon: journals alone may take 1 GiB per core.
+/// Minimum free bytes. With less, a node starts but soon rejects records: journals can take 1 GiB per core.
 const FREE_MIN: u64 = 256 * 1024 * 1024;
-/// Room for the journals of some cores and for records beside them.
+/// Recommended free bytes: enough for the journals of several cores plus records.
 const FREE_GOOD: u64 = 8 * 1024 * 1024 * 1024;
-/// A sync that takes longer, half of the time, is felt by every client that waits for it.
+/// Warning threshold for median sync latency.
 const SYNC_GOOD: Duration = Duration::from_millis(5);
-/// One in a hundred may take this long.
+/// Warning threshold for p99 sync latency.
 const STALL_GOOD: Duration = Duration::from_millis(50);
 
 pub(super) fn file_system_of(root: &Root, dir: &Path) -> Check {
@@ -41,7 +41,7 @@ pub(super) fn checks(root: &Root, dir: &Path) -> Vec<Check> {
     checks
 }
 
-/// `dir`, or of its parents the nearest that exists.
+/// Returns `dir` or its nearest existing ancestor.
 fn existing(dir: &Path) -> PathBuf {
     let absolute = std::path::absolute(dir).unwrap_or_else(|_| dir.to_path_buf());
     absolute.ancestors().find_map(|dir| fs::canonicalize(dir).ok()).unwrap_or(absolute)
@@ -52,14 +52,14 @@ fn existing(dir: &Path) -> PathBuf {
 pub(super) struct Mount {
     pub(super) point: PathBuf,
     pub(super) kind: String,
-    /// Of the device, `major:minor`.
+    /// Device number, `major:minor`.
     pub(super) device: String,
-    /// Of the mount and of the file system.
+    /// Mount options and superblock options.
     pub(super) options: Vec<String>,
 }
 
 impl Mount {
-    /// Where `path` lies, by the text of /proc/self/mountinfo.
+    /// Finds the mount that contains `path` in the text of /proc/self/mountinfo.
     ///
     /// ```text
     /// 36 35 98:0 /root/of/it /where/it/is rw,noatime master:1 - ext4 /dev/sda1 rw,errors=continue
@@ -74,7 +74,7 @@ impl Mount {
             let options = of_mount.split(',').chain(of_kind.split(',')).map(str::to_owned).collect();
             Some(Self { point: unescape(point).into(), kind: kind.to_owned(), device: device.to_owned(), options })
         };
-        // Of mounts on the same point the last is seen.
+        // The last of several mounts on the same point is the visible one.
         text.lines().filter_map(parse).filter(|mount| path.starts_with(&mount.point)).max_by_key(|mount| mount.point.components().count())
     }
 
@@ -138,7 +138,7 @@ pub(super) fn file_system(mount: Option<&Mount>, dir: &Path) -> Check {
     }
 }
 
-/// What the kernel tells of a disk.
+/// Properties of a block device, from sysfs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Device {
     pub(super) name: String,
@@ -149,10 +149,10 @@ pub(super) struct Device {
     pub(super) cache: String,
 }
 
-/// The disk with a number, `major:minor`; `None` for what is no block device.
+/// Looks up a device by `major:minor`. Returns `None` if it is not a block device.
 pub(super) fn device(root: &Root, number: &str) -> Option<Device> {
     let node = fs::canonicalize(root.path(&format!("/sys/dev/block/{number}"))).ok()?;
-    // A partition has its disk above it.
+    // A partition's parent directory is its disk.
     let disk = [node.as_path(), node.parent()?].into_iter().find(|dir| dir.join("queue").is_dir())?;
     let text = |name: &str| fs::read_to_string(disk.join("queue").join(name)).map(|text| text.trim().to_owned()).ok();
     Some(Device {
@@ -205,23 +205,23 @@ pub(super) fn room(space: io::Result<Space>) -> Check {
     }
 }
 
-/// Removes the file that was measured on.
+/// Removes the test file on drop.
 struct Remove(PathBuf);
 
 impl Drop for Remove {
     fn drop(&mut self) {
-        // It may never have come to be.
+        // The file may not have been created.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// What went wrong, and at which step.
+/// The failed step of the measurement and its error.
 pub(super) struct Refused {
     pub(super) doing: &'static str,
     pub(super) error: io::Error,
 }
 
-/// Writes and syncs single blocks of a file that has all its blocks, under O_DIRECT, as a journal does; what each took.
+/// Writes and syncs single blocks of a preallocated O_DIRECT file, as the journal does, and returns the latencies.
 fn measure(dir: &Path) -> Result<Vec<Duration>, Refused> {
     let step = |doing| move |error| Refused { doing, error };
     let path = Remove(dir.join(format!(".millpond-doctor-{}", std::process::id())));

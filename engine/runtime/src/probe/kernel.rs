@@ -3,9 +3,9 @@
 use super::{Check, Root};
 use std::io;
 
-/// The oldest kernel that can watch a socket for its whole life.
+/// Minimum kernel version, required for multishot poll on sockets.
 const NEEDED: (u32, u32) = (5, 13);
-/// Since then completions are worked on when we ask for them, instead of interrupting us.
+/// Recommended kernel version: completion work is deferred until requested instead of interrupting the core.
 const GOOD: (u32, u32) = (6, 1);
 
 pub(super) fn checks(root: &Root) -> Vec<Check> {
@@ -38,13 +38,13 @@ fn parse(release: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-/// Sets up a ring and asks what it can do, which is what every core does first.
+/// Creates a ring and probes its features, as each core does at startup.
 fn try_ring() -> io::Result<()> {
     let ring = io_uring::IoUring::new(8)?;
     ring.submitter().register_probe(&mut io_uring::Probe::new())
 }
 
-/// `disabled` is what the sysctl of the name says, `seccomp` whether system calls of this process are filtered.
+/// Evaluates the io_uring probe. `disabled` is the value of `kernel.io_uring_disabled`; `seccomp` is whether the process has a system call filter.
 pub(super) fn ring(tried: io::Result<()>, disabled: Option<&str>, seccomp: bool) -> Check {
     const NAME: &str = "io_uring";
     const FILTER: &str = "allow io_uring_setup, io_uring_enter and io_uring_register in the seccomp profile of the container \

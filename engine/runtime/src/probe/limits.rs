@@ -7,11 +7,11 @@ use crate::{
     topology::Topology,
 };
 
-/// What the ring of a core takes, in bytes. Kernels since 5.12 do not count it as locked memory; some that were patched do.
+/// Size of a core's ring, in bytes. Kernels since 5.12 do not count it as locked memory, but some patched ones do.
 const RING_BYTES: u64 = 512 * 1024;
-/// Files below which a node cannot work.
+/// Minimum open file limit.
 const FILES_MIN: u64 = 1024;
-/// Files that a node with some thousands of clients and segments wants.
+/// Recommended open file limit, for a few thousand clients and segments.
 const FILES_GOOD: u64 = 65_536;
 
 pub(super) fn checks(topology: &Topology) -> Vec<Check> {

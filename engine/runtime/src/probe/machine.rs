@@ -1,4 +1,4 @@
-//! CPUs and memory: nothing here keeps a node from running, some of it makes it faster.
+//! CPU and memory checks. These affect only performance.
 
 use super::{Check, Root};
 use crate::{

@@ -1,10 +1,8 @@
-//! What `millpond doctor` looks at: whether this machine can run a node, how well, and what to mend.
+//! The checks of `millpond doctor`: whether this machine can run a node, how well, and what to fix.
 //!
-//! Each check reads something and judges it. The judging is pure, so that machines that we do not have are tested too; what
-//! lies below /proc and /sys is read through [`Root`], which tests point at made-up trees.
+//! Each check reads a value and evaluates it with a pure function, so tests can cover other machines. /proc and /sys are read through [`Root`], which tests point at fake trees.
 //!
-//! Nothing is changed but one file of 256 KiB in the data directory, which is written, synced and removed; and nothing here
-//! panics: what cannot be read is a finding.
+//! The only side effect is a 256 KiB file in the data directory that is written, synced and removed. Checks do not panic: a read error is reported as a finding.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "it looks at the machine, and no core runs it")]
 
 mod clock;
@@ -21,11 +19,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How a check came out.
+/// Outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// As it should be.
+    /// No problem found.
     Ok,
     /// A node runs, but slower, or less safely than it should.
     Warn,
@@ -33,16 +31,16 @@ pub enum Status {
     Fail,
 }
 
-/// One thing that was looked at.
+/// Result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What.
+    /// Name of the check.
     pub name: &'static str,
-    /// How it came out.
+    /// Outcome of the check.
     pub status: Status,
-    /// What was found, for people, with figures and their units.
+    /// Human-readable finding, with figures and units.
     pub found: String,
-    /// What to do, always there for a failure; with [`Status::Ok`] it says what would be better still.
+    /// Advice for the operator. Always present for a failure; with [`Status::Ok`], an optional improvement.
     pub advice: Option<String>,
 }
 
@@ -73,14 +71,13 @@ impl Root {
         self.0.join(path.trim_start_matches('/'))
     }
 
-    /// What a file says, without the spaces around it; `None` if it cannot be read.
+    /// Returns the trimmed contents of a file, or `None` if it cannot be read.
     fn read(&self, path: &str) -> Option<String> {
         fs::read_to_string(self.path(path)).ok().map(|text| text.trim().to_owned())
     }
 }
 
-/// Looks at this machine and at the disk of `dir`, which need not exist yet. Takes a second or so, and longer only on a
-/// disk that is slow to sync.
+/// Checks this machine and the disk of `dir`, which need not exist yet. Takes about a second, longer if syncs are slow.
 #[must_use]
 pub fn doctor(dir: &Path) -> Vec<Check> {
     let root = Root("/".into());
@@ -95,20 +92,20 @@ pub fn doctor(dir: &Path) -> Vec<Check> {
     checks
 }
 
-/// Looks only at the file system of `dir`: whether what is synced there lasts.
+/// Checks only whether the file system of `dir` makes synced data durable.
 #[must_use]
 pub fn file_system(dir: &Path) -> Check {
     disk::file_system_of(&Root("/".into()), dir)
 }
 
-/// A panic while looking is our own bug, and no reason not to look at the rest.
+/// Runs a group of checks and reports a panic as a failed check, so that the other groups still run.
 fn guarded(name: &'static str, part: &dyn Fn() -> Vec<Check>) -> Vec<Check> {
     catch_unwind(AssertUnwindSafe(part)).unwrap_or_else(|panic| {
         vec![Check::fail(name, format!("the check itself failed: {}", panic_message(&*panic)), "report this as a bug")]
     })
 }
 
-/// Bytes for people: in the largest unit of which there is at least one.
+/// Formats a byte count in the largest binary unit that fits.
 fn bytes_text(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     let (mut size, mut unit) = (bytes as f64, "B");

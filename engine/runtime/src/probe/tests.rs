@@ -29,7 +29,7 @@ fn this_machine_can_run_a_node() {
     let dir = tempfile::tempdir().expect("a scratch directory");
     let checks = doctor(&dir.path().join("not/yet/there"));
     for check in &checks {
-        // Warnings are for whoever owns the machine; what fails here, the other tests need too.
+        // Warnings depend on the machine. A failed check would break other tests too.
         assert!(check.status != Status::Fail, "{check:?}");
         assert!(check.status == Status::Ok || check.advice.is_some(), "{check:?}");
         assert!(!check.found.is_empty(), "{check:?}");
@@ -66,7 +66,7 @@ fn a_panic_in_a_check_is_a_finding() {
 }
 
 #[test]
-fn kernels_are_told_apart() {
+fn kernel_versions_are_classified() {
     let status = |release: &str| kernel::version(Some(release)).status;
     assert_eq!(status("4.19.0-25-amd64"), Status::Fail);
     assert_eq!(status("5.12.19"), Status::Fail);
@@ -79,7 +79,7 @@ fn kernels_are_told_apart() {
 }
 
 #[test]
-fn a_refused_ring_names_who_refuses_it() {
+fn io_uring_failure_advice_names_the_cause() {
     let refused = |errno, disabled, seccomp| kernel::ring(Err(io::Error::from_raw_os_error(errno)), disabled, seccomp);
     assert_eq!(kernel::ring(Ok(()), Some("0"), true).status, Status::Ok);
     for (check, word) in [
@@ -156,7 +156,7 @@ fn governors_and_huge_pages_are_read_from_sys() {
 }
 
 #[test]
-fn cpus_and_nodes_are_told() {
+fn cpus_and_numa_nodes_are_reported() {
     let two = machine(&[(0, 0, 0), (1, 0, 0), (2, 1, 1), (3, 1, 1)]);
     assert_eq!(machine::cpus(&two), Check::ok("CPUs", "4 may be used (0-3), 2 physical cores; --cores all runs 2 on 0,2"));
     assert_eq!(machine::numa(&two).found, "2 nodes, cores and their memory are spread over them (node 0: CPUs 0-1; node 1: CPUs 2-3)");
@@ -167,7 +167,7 @@ fn cpus_and_nodes_are_told() {
 }
 
 #[test]
-fn bytes_are_written_for_people() {
+fn byte_counts_are_human_readable() {
     for (bytes, text) in [(0, "0 B"), (1023, "1023 B"), (1024, "1 KiB"), (1536, "1.5 KiB"), (64 << 20, "64 MiB"), (1 << 50, "1 PiB")] {
         assert_eq!(bytes_text(bytes), text);
     }

@@ -1,45 +1,41 @@
-//! Whether somebody else wants the CPU of this core.
+//! Detects contention for this core's CPU.
 //!
-//! A core that looks for news (see [`super::patience`]) takes its CPU from whoever could run there, and where all CPUs are busy that is a loss: of throughput
-//! for those who wait, and of batches that would have grown meanwhile. Linux counts for each thread how long it ran, and how long it was ready and had to wait for a CPU
-//! (`/proc/thread-self/schedstat`, the first two numbers, ns; `Documentation/scheduler/sched-stats.rst`). A thread that is pinned waits only for what runs on its own CPU, so a core that
-//! waits for long beside what it works shares its CPU. A kernel that does not count (no `CONFIG_SCHED_INFO`) never says so.
+//! Busy-polling (see [`super::idle_poll`]) takes CPU time from other threads. When all CPUs are busy, that lowers their throughput and makes batches smaller. Linux reports each thread's run time and run queue wait time as the first two numbers of `/proc/thread-self/schedstat` (ns; see `Documentation/scheduler/sched-stats.rst`). A pinned thread waits only for its own CPU, so a high ratio of wait time to work time means that the CPU is shared. Without `CONFIG_SCHED_INFO`, contention is never reported.
 
 use std::{fs::File, os::unix::fs::FileExt};
 
-/// How often it is looked at, in ns.
+/// Sampling interval, in ns.
 const WINDOW: u64 = 10_000_000;
-/// What is remembered loses one part in so many each time.
+/// The moving sums decay by 1/n with each sample.
 const FORGETS: u64 = 8;
-/// A CPU is wanted if this core waits for it for more than one part in so many of the time that it works. A CPU of one's own stays below: kernel threads that
-/// end the disk's requests take some of it.
+/// The CPU is contended if wait time exceeds 1/n of work time. A dedicated CPU stays below this even though kernel threads complete disk I/O on it.
 const PART: u64 = 4;
 
-/// What is known of the CPU of the thread that made it.
+/// CPU contention detector for the thread that created it.
 #[derive(Debug)]
 pub(super) struct Contention {
     schedstat: Option<File>,
-    /// Time that was spent looking for news since the start, ns.
+    /// Total time spent busy-polling, in ns.
     looked: u64,
     share: Share,
 }
 
-/// What a thread has done since its start, ns.
+/// Cumulative scheduler times of a thread, in ns.
 #[derive(Clone, Copy, Debug, Default)]
 struct Times {
-    /// It has run for so long, but for looking.
+    /// Run time, excluding busy-polling.
     worked: u64,
-    /// It was ready for so long, and something else ran.
+    /// Time spent waiting on the run queue.
     waited: u64,
 }
 
-/// The part that is pure.
+/// The contention estimate, without I/O.
 #[derive(Debug, Default)]
 struct Share {
-    /// When it was looked at last, and what had been done then.
+    /// Time of the last sample, whose values are in `done`.
     at: u64,
     done: Times,
-    /// What is remembered: the last windows, the older the less.
+    /// Exponentially decaying sums over recent windows.
     lately: Times,
 }
 
@@ -48,23 +44,23 @@ impl Contention {
         Self { schedstat: File::open("/proc/thread-self/schedstat").ok(), looked: 0, share: Share::default() }
     }
 
-    /// Whether somebody else wants this CPU, as it has been lately.
+    /// Whether this CPU has recently been contended.
     pub(super) fn wants(&mut self, now: u64) -> bool {
         if now.saturating_sub(self.share.at) >= WINDOW {
-            // What cannot be read any more, or makes no sense, is a thread that has done nothing.
+            // Treat an unreadable or invalid sample as no activity.
             let done = self.schedstat.as_ref().and_then(read).unwrap_or(self.share.done);
             self.share.look(now, Times { worked: done.worked.saturating_sub(self.looked), ..done });
         }
         self.share.is_wanted()
     }
 
-    /// So many ns went by while news were looked for.
+    /// Records `ns` spent busy-polling.
     pub(super) const fn looked(&mut self, ns: u64) {
         self.looked += ns;
     }
 }
 
-/// What the thread has done since its start, looking included.
+/// Reads the thread's cumulative times, including busy-polling.
 fn read(schedstat: &File) -> Option<Times> {
     let mut text = [0; 64];
     let n = schedstat.read_at(&mut text, 0).ok()?;
@@ -91,7 +87,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn who_waits_for_long_beside_what_it_works_shares_its_cpu() {
+    fn high_wait_ratio_means_contention() {
         let (mut share, mut done) = (Share::default(), Times::default());
         let mut windows = |share: &mut Share, n: u64, worked: u64, waited: u64| {
             for _ in 0..n {
@@ -111,7 +107,7 @@ mod tests {
 
     /// Two threads that never sleep, on one CPU: each waits for about half of the time.
     #[test]
-    fn two_threads_on_one_cpu_want_it() {
+    fn two_threads_on_one_cpu_detect_contention() {
         fn spin(until: Instant) {
             while Instant::now() < until {
                 std::hint::spin_loop();
@@ -124,7 +120,7 @@ mod tests {
                 crate::sys::run_on(&[cpu]).expect("a CPU that we may run on");
                 let mut contention = Contention::new();
                 spin(until);
-                // A kernel that does not count has nothing to say, or zeros.
+                // Without scheduler statistics the file is missing or all zeros.
                 let counts = contention.schedstat.as_ref().and_then(read).is_some_and(|times| times.worked > 0);
                 assert_eq!(contention.wants(u64::MAX), counts);
             })

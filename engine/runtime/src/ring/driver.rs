@@ -1,12 +1,11 @@
-//! The ring of a core: operations that the kernel carries out, and who waits for each.
+//! The io_uring driver of a core: in-flight operations and their wakers.
 //!
 //! ```text
 //!   Op::start  -> entry in the ring ........ kernel ........ completion -> reap: the operation's waker
 //!   watch      -> entry in the ring ........ kernel ........ completion, again and again -> the readiness of a socket
 //! ```
 //!
-//! Entries are handed to the kernel, and completions are taken, in one call per turn ([`Driver::enter`]). What an operation needs (its
-//! memory, its file) belongs to the ring until it has completed: a future that is dropped before leaves both there.
+//! One system call per loop iteration submits entries and reaps completions ([`Driver::enter`]). The driver owns an operation's buffer and file until it completes, even if its future is dropped.
 #![expect(unsafe_code, reason = "the kernel is given addresses, which stay valid because the ring owns what they point to")]
 
 use super::memory::Memory;
@@ -26,46 +25,46 @@ use std::{
     time::Duration,
 };
 
-/// Entries that the ring has room for; what is beyond waits for the next turn.
+/// Submission queue size. Excess entries wait for the next iteration.
 const SUBMISSIONS: u32 = 1024;
-/// Completions that have room; the kernel keeps what is beyond.
+/// Completion queue size. The kernel buffers any overflow.
 const COMPLETIONS: u32 = 8192;
 
-/// What completions are about that are no operation's.
+/// `user_data` values of completions that do not belong to a slot.
 mod tag {
     /// Another thread has written to the core's eventfd.
     pub(super) const WOKEN: u64 = u64::MAX;
     /// The alarm has gone off.
     pub(super) const ALARM: u64 = u64::MAX - 1;
-    /// A cancellation: what it cancels completes itself.
+    /// A cancellation request. The cancelled operation has its own completion.
     pub(super) const CANCELLED: u64 = u64::MAX - 2;
 }
 
-/// What the kernel works with while an operation is under way.
+/// Resources that must stay alive while an operation is in flight.
 struct Held {
     /// The file or socket.
     _file: Rc<dyn Any>,
-    /// What is written from or read into.
+    /// The I/O buffer.
     memory: Option<Memory>,
 }
 
 enum Slot {
-    /// One completion is to come, or has.
+    /// A single-shot operation.
     Op {
         held: Held,
         waker: Option<Waker>,
         progress: Progress,
-        /// It may never end by itself.
+        /// Whether the operation may never complete unless cancelled.
         endless: bool,
     },
-    /// Completions come again and again.
+    /// A multishot poll.
     Watch { fd: RawFd, readiness: Rc<Readiness>, stage: Stage },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     UnderWay,
-    /// The same, and nobody waits any more.
+    /// In flight, but its future was dropped.
     Abandoned,
     /// It has completed with this result.
     Done(i32),
@@ -74,13 +73,13 @@ enum Progress {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Watching,
-    /// Its last completion is to come.
+    /// Cancelled; the final completion is pending.
     Cancelled,
-    /// The kernel has given it up.
+    /// The kernel terminated the poll.
     Over,
 }
 
-/// Whether a socket has something for us, as far as the kernel has said.
+/// Read readiness of a socket, as last reported by the kernel.
 #[derive(Default)]
 pub(super) struct Readiness {
     ready: Cell<bool>,
@@ -92,7 +91,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    /// Waits until it is worth a try.
+    /// Waits until the socket may be readable.
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         if self.ready.get() {
             return Poll::Ready(());
@@ -104,17 +103,17 @@ impl Readiness {
         Poll::Pending
     }
 
-    /// A try has found the socket empty, or has emptied it. What comes from here on is told by the kernel.
+    /// Clears readiness after the socket was drained. The kernel reports any later data.
     pub(super) fn emptied(&self) {
         self.ready.set(self.over.get());
     }
 
-    /// The kernel does not watch the socket, because of this error.
+    /// Records the error with which the kernel rejected the poll.
     pub(super) fn refuse(&self, errno: i32) {
         self.refused.set(Some(errno));
     }
 
-    /// The error of a socket that is not watched: it may be tried, and must not be waited for.
+    /// Returns the error if the poll was rejected. Such a socket can be read but must not be waited on.
     pub(super) fn refusal(&self) -> Option<io::Error> {
         self.refused.get().map(io::Error::from_raw_os_error)
     }
@@ -123,30 +122,30 @@ impl Readiness {
 /// Counts since the core's start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RingStats {
-    /// Calls of the kernel to hand over entries, to take completions, or to sleep.
+    /// Number of `io_uring_enter` calls.
     pub enters: u64,
-    /// Entries handed over.
+    /// Entries submitted.
     pub submitted: u64,
-    /// Completions taken.
+    /// Completions reaped.
     pub completed: u64,
 }
 
-/// See the module.
+/// A core's io_uring and the resources of its in-flight operations.
 pub(super) struct Driver {
     ring: IoUring,
     slots: Slab<Slot>,
-    /// Entries that the ring has no room for.
+    /// Entries that did not fit into the submission queue.
     backlog: VecDeque<squeue::Entry>,
-    /// Moments of alarms that have been set and have not gone off, the next one last.
+    /// Deadlines of armed timeouts, earliest last.
     alarms: Vec<u64>,
-    /// The kernel copies them when they are handed over.
+    /// Timeout arguments, kept until the kernel copies them on submission.
     moments: VecDeque<Box<types::Timespec>>,
-    /// What the kernel reads the eventfd's counter into.
+    /// Buffer for reading the eventfd counter.
     woken: Box<u64>,
     eventfd: OwnedFd,
     /// A read of the eventfd is under way.
     listening: bool,
-    /// Operations that a disk will end.
+    /// Number of disk operations in flight.
     disk: usize,
     flags: u32,
     woke: Vec<Waker>,
@@ -155,19 +154,19 @@ pub(super) struct Driver {
 
 /// `io_uring_enter` waits for completions, or takes those that are ready.
 const GETEVENTS: u32 = 1;
-/// A thread that waits is idle, not blocked by a disk.
+/// Accounts a waiting thread as idle instead of iowait.
 const NO_IOWAIT: u32 = 1 << 7;
 
 impl Driver {
     /// A ring that other threads wake by writing to `eventfd`.
     pub(super) fn new(eventfd: OwnedFd) -> io::Result<Self> {
         let plain = |builder: &mut io_uring::Builder| builder.setup_cqsize(COMPLETIONS).setup_clamp().build(SUBMISSIONS);
-        // Completions are worked on when we ask for them, and never interrupt us: Linux 6.1. Older ones do without.
+        // Defer completion work to `io_uring_enter` so that it never interrupts the core (Linux 6.1). Older kernels get a plain ring.
         let ring = match plain(IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag()) {
             Ok(ring) => ring,
             Err(_) => plain(&mut IoUring::builder())?,
         };
-        // Watches of sockets complete again and again since Linux 5.13. That has no flag of its own; this one came with the same release.
+        // Multishot poll needs Linux 5.13. It has no feature flag, so check one from the same release.
         if !ring.params().is_feature_resource_tagging() {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
@@ -199,12 +198,11 @@ impl Driver {
         self.fill();
     }
 
-    /// Puts as many entries into the ring as it has room for, in order.
+    /// Moves entries from the backlog to the submission queue, in order, until it is full.
     fn fill(&mut self) {
         let mut submission = self.ring.submission();
         while let Some(entry) = self.backlog.front() {
-            // SAFETY: what the entry points to belongs to this driver: memory and files to the operation's slot until it has completed,
-            // a moment to `moments` until it has been handed over, the counter to `woken`. A driver that is dropped leaks all three.
+            // SAFETY: the driver owns everything the entry points to: buffers and files in the operation's slot until completion, a timespec in `timespecs` until submission, and the counter in `woken`. Dropping the driver leaks all three.
             if unsafe { submission.push(entry) }.is_err() {
                 return;
             }
@@ -212,7 +210,7 @@ impl Driver {
         }
     }
 
-    /// Starts an operation, which `entry` says; what it needs is in `held`. `endless` ones are cancelled if nobody waits for them any more.
+    /// Starts the operation `entry` and keeps `resources` alive for it. An `endless` operation is cancelled when its future is dropped.
     fn start(&mut self, entry: squeue::Entry, held: Held, endless: bool) -> usize {
         self.disk += usize::from(!endless);
         let key = self.slots.insert(Slot::Op { held, waker: None, progress: Progress::UnderWay, endless });
@@ -251,14 +249,14 @@ impl Driver {
         self.push(opcode::AsyncCancel::new(key as u64).build().user_data(tag::CANCELLED));
     }
 
-    /// Tells `readiness` from now on whenever there is something to receive, or to accept, until [`Driver::unwatch`].
+    /// Sets `readiness` whenever the socket has data or a connection to accept, until [`Driver::unwatch`].
     pub(super) fn watch(&mut self, fd: RawFd, readiness: Rc<Readiness>) -> usize {
         let key = self.slots.insert(Slot::Watch { fd, readiness, stage: Stage::Watching });
         self.push(watching(fd, key));
         key
     }
 
-    /// Ends a watch. The kernel keeps the socket open until it has heard of this.
+    /// Cancels a watch. The kernel keeps the socket open until it processes the cancellation.
     pub(super) fn unwatch(&mut self, key: usize) {
         match &mut self.slots[key] {
             Slot::Watch { stage: Stage::Over, .. } => drop(self.slots.remove(key)),
@@ -270,8 +268,7 @@ impl Driver {
         }
     }
 
-    /// Has the core awake at `moment` (ns, as `now`), or earlier. An alarm is never taken back: to set one costs much more than to wake
-    /// up once for nothing.
+    /// Ensures that the core wakes up by `deadline` (ns, same clock as `now`). Alarms are never cancelled, because arming one costs much more than a spurious wake-up.
     pub(super) fn alarm(&mut self, moment: u64, now: u64) {
         if self.alarms.last().is_some_and(|next| *next <= moment) {
             return;
@@ -284,12 +281,12 @@ impl Driver {
         self.push(entry);
     }
 
-    /// Whether a disk is at work.
+    /// Whether any disk operation is in flight.
     pub(super) fn awaits_disk(&self) -> bool {
         self.disk > 0
     }
 
-    /// Whether the kernel has been given everything, and has nothing for us.
+    /// Whether there is nothing to submit and nothing to reap.
     pub(super) fn is_quiet(&mut self) -> bool {
         let submission = self.ring.submission();
         let waits = !self.backlog.is_empty() || !submission.is_empty() || submission.taskrun() || submission.cq_overflow();
@@ -297,8 +294,7 @@ impl Driver {
         !waits && self.ring.completion().is_empty()
     }
 
-    /// Hands over what waits, takes what has completed, and, if `sleep`, waits until there is something. Whoever is to be woken is
-    /// appended to `wake`.
+    /// Submits pending entries and reaps completions, appending their wakers to `wake`. With `sleep`, blocks until there is a completion.
     pub(super) fn enter(&mut self, sleep: bool, wake: &mut Vec<Waker>) -> io::Result<()> {
         if !self.listening {
             self.listening = true;
@@ -315,7 +311,7 @@ impl Driver {
         match entered {
             Ok(taken) if taken == waiting as usize && self.backlog.is_empty() => self.moments.clear(),
             Ok(_) => {}
-            // Interrupted, or the kernel waits for us to take completions, or for memory: all of that passes.
+            // Transient errors: a signal, a full completion queue, or lack of memory.
             Err(e) if matches!(e.raw_os_error(), Some(libc::EINTR | libc::EBUSY | libc::EAGAIN | libc::ETIME)) => {}
             Err(e) => return Err(e),
         }
@@ -363,7 +359,7 @@ impl Driver {
                     (_, true) => {}
                     (Stage::Cancelled | Stage::Over, false) => drop(self.slots.remove(key)),
                     (Stage::Watching, false) if result < 0 => *stage = Stage::Over,
-                    // The kernel had no room for a completion, and has stopped looking.
+                    // A completion queue overflow ended the multishot poll; re-arm it.
                     (Stage::Watching, false) => {
                         let entry = watching(*fd, key);
                         self.push(entry);
@@ -375,7 +371,7 @@ impl Driver {
 }
 
 impl Drop for Driver {
-    /// Leaks what operations under way read from and write to: closing the ring does not wait until the kernel has ended them.
+    /// Leaks the buffers of in-flight operations, because closing the ring does not wait for them to complete.
     fn drop(&mut self) {
         std::mem::forget((std::mem::take(&mut self.slots), std::mem::take(&mut self.moments), std::mem::take(&mut self.woken)));
     }
@@ -386,7 +382,7 @@ fn watching(fd: RawFd, key: usize) -> squeue::Entry {
     opcode::PollAdd::new(types::Fd(fd), events).multi(true).build().user_data(key as u64)
 }
 
-/// An operation under way. Its result is the kernel's: a count, or an error number.
+/// An in-flight operation. Resolves to the kernel's result: a count or an errno.
 #[must_use = "an operation that nobody waits for may or may not happen"]
 pub(super) struct Op {
     driver: Rc<RefCell<Driver>>,
@@ -412,8 +408,7 @@ impl Op {
         Self::start(driver, entry, Held { _file: file, memory: Some(memory) }, false)
     }
 
-    /// Writes a piece of what the memory has been filled with to `position` of the file; if `synced`, it completes when that is on
-    /// stable media.
+    /// Writes the range `piece` of the buffer at `position`. With `synced`, completes once the data is durable.
     pub(super) fn write(
         driver: &Rc<RefCell<Driver>>,
         (fd, file): (RawFd, Rc<dyn Any>),
@@ -434,7 +429,7 @@ impl Op {
         Self::start(driver, entry, Held { _file: file, memory: None }, false)
     }
 
-    /// Waits until the socket takes bytes, or is connected, or is broken.
+    /// Waits until the socket is writable, connected or failed.
     pub(super) fn writable(driver: &Rc<RefCell<Driver>>, (fd, file): (RawFd, Rc<dyn Any>)) -> Self {
         let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLOUT as u32).build();
         Self::start(driver, entry, Held { _file: file, memory: None }, true)

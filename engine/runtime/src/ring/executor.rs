@@ -1,16 +1,12 @@
-//! The loop of a core: tasks, then the kernel, again and again; asleep when there is nothing to do.
+//! The event loop of a core: runs tasks, enters the kernel, and sleeps when idle.
 //!
 //! ```text
 //!   inbox -> serve tasks for up to a slice -> background tasks, as much as they are due -> timers -> one call of the kernel -> ...
 //! ```
 //!
-//! A turn costs one system call, however many tasks it ran and however many operations it started. While anything is ready the call does not
-//! wait; else the core sleeps in it until something completes, the next timer is due, or another thread has put a task into the inbox. Before
-//! that it may look for news for a moment, see [`super::patience`]; not while the pool computes, which may need the CPU, nor while others want it
-//! ([`super::contention`]).
+//! An iteration costs one system call, regardless of the number of tasks and operations. The call does not block while any task is runnable. Otherwise the core sleeps in it until a completion, the next timer, or a wake-up from another thread. It may busy-poll briefly first ([`super::idle_poll`]), unless the pool is computing and may need the CPU, or the CPU is contended ([`super::contention`]).
 //!
-//! *Shares*: [`Share::First`] goes before all that waits to serve; background tasks run while there is nothing to serve, a
-//! little at a time; beside serving they get [`BACKGROUND_PART`] of the time.
+//! [`SchedulingClass::First`] tasks run before other serving tasks. Background tasks run in short slices when there is nothing to serve. Under load they get 1/[`BACKGROUND_PART`] of the serving time.
 
 use super::{
     contention::Contention,
@@ -34,30 +30,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Tasks that serve run so long, in ns, before the kernel is asked for news.
+/// Time slice of serving tasks between checks for completions, in ns.
 const SERVE_SLICE: u64 = 200_000;
-/// The same for background tasks.
+/// Time slice of background tasks, in ns.
 const BACKGROUND_SLICE: u64 = 100_000;
-/// Time that serving takes for each unit of time that background tasks get beside it.
+/// Ratio of serving time to background time under load.
 const BACKGROUND_PART: u64 = 10;
-/// Background tasks that could not run for long do not get more than so much at once, in ns.
+/// Maximum run time credit that background tasks can accumulate, in ns.
 const CREDIT_MAX: u64 = 1_000_000;
-/// The clock is looked at after so many tasks.
+/// Number of tasks run between clock reads.
 const LOOK_EVERY: u32 = 8;
 
-/// Nanoseconds since this process first asked.
+/// Returns the nanoseconds since the first call in this process.
 pub(super) fn now() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     u64::try_from(START.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What a core's tasks share.
+/// Executor state shared by a core's tasks.
 pub(super) struct Local {
     inbox: Arc<Inbox>,
     ready: Rc<Ready>,
     pub(super) driver: Rc<RefCell<Driver>>,
     timers: Rc<RefCell<Timers>>,
-    /// When the slice ends that runs now.
+    /// End of the current time slice.
     slice_ends: Cell<u64>,
     /// Time that tasks have run.
     busy: Cell<u64>,
@@ -66,7 +62,7 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Starts a task, which runs when its turn comes.
+    /// Spawns a detached task.
     pub(super) fn spawn(&self, share: Share, task: impl Future<Output = ()> + 'static) {
         let inbox = Arc::clone(&self.inbox);
         let schedule = async_task::WithInfo(move |task, info: async_task::ScheduleInfo| inbox.schedule(task, info.woken_while_running));
@@ -79,19 +75,19 @@ impl Local {
         Sleep::new(&self.timers, now, u64::try_from(d.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// Whether the task that runs has had its turn.
+    /// Whether the current time slice has expired.
     pub(super) fn should_yield(&self) -> bool {
         now() >= self.slice_ends.get()
     }
 
-    /// Lets other tasks run first if the task that runs has had its turn.
+    /// Yields if the current time slice has expired.
     pub(super) async fn yield_if_needed(&self) {
         if self.should_yield() {
             futures_lite::future::yield_now().await;
         }
     }
 
-    /// Whether others want the CPU.
+    /// Whether other threads compete for this core's CPU.
     pub(super) fn is_crowded(&self) -> bool {
         self.contention.borrow_mut().wants(now())
     }
@@ -121,18 +117,18 @@ impl Local {
     }
 }
 
-/// A core that can run, on the thread that made it.
+/// The executor of one core, bound to the thread that created it.
 pub struct Executor {
     local: Rc<Local>,
 }
 
 impl Executor {
-    /// Sets up the ring. An idle core looks for news for up to `idle_poll` before it sleeps.
+    /// Creates the ring. An idle core busy-polls for up to `idle_poll` before it sleeps.
     pub(super) fn new(idle_poll: Duration) -> io::Result<Self> {
         let eventfd = crate::sys::eventfd()?;
         let bell = std::fs::File::from(eventfd.as_fd().try_clone_to_owned()?);
         let ring = move || {
-            // It fails when the counter is full, and then the core is about to wake up as it is.
+            // Fails only if the counter is full, in which case a wake-up is already pending.
             let _ = io::Write::write(&mut &bell, &1_u64.to_ne_bytes());
         };
         let driver = Driver::new(eventfd)?;
@@ -153,8 +149,7 @@ impl Executor {
         &self.local
     }
 
-    /// Runs `main` and all tasks until `main` has ended. Tasks that have not ended by then are leaked with all that they hold, since the
-    /// kernel may still write to it; the process is about to end. While `others_work` on what this core waits for it sleeps at once.
+    /// Runs tasks until `main` completes. Unfinished tasks are then leaked, because the kernel may still write to their buffers and the process is about to exit. The core does not busy-poll while `pool_is_busy` returns true.
     pub(super) fn run<T: 'static>(self, main: impl Future<Output = T> + 'static, others_work: impl Fn() -> bool) -> io::Result<T> {
         let local = self.local;
         let outcome = Rc::new(RefCell::new(None));
@@ -172,7 +167,7 @@ impl Executor {
     }
 }
 
-/// Turns until `outcome` is there.
+/// Runs the event loop until `outcome` is set.
 fn turn<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, others_work: &dyn Fn() -> bool) -> io::Result<T> {
     let (mut wake, mut credit): (Vec<Waker>, u64) = (Vec::new(), 0);
     loop {
@@ -199,7 +194,7 @@ fn turn<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, others_work: &dyn Fn
     }
 }
 
-/// Wakes whom timers are due for, and asks the kernel for news; waits for it if there is nothing else to do.
+/// Fires expired timers and polls the ring, blocking if no task is runnable.
 fn ask_kernel(local: &Local, wake: &mut Vec<Waker>, others_work: &dyn Fn() -> bool) -> io::Result<()> {
     {
         let mut timers = local.timers.borrow_mut();
@@ -226,7 +221,7 @@ fn ask_kernel(local: &Local, wake: &mut Vec<Waker>, others_work: &dyn Fn() -> bo
     entered
 }
 
-/// Hands over what waits, and looks for news for a moment if that is worth it; whether there are some.
+/// Submits pending entries and busy-polls if that is likely to pay off. Returns whether an event arrived.
 fn look(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result<bool> {
     let what = if driver.awaits_disk() { For::Disk } else { For::Anything };
     let mut patience = local.patience.borrow_mut();
@@ -235,7 +230,7 @@ fn look(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result
     if local.contention.borrow_mut().wants(began) {
         return Ok(false);
     }
-    // Whatever completes is news, also what wakes nobody: an alarm that has gone off must be set anew before the core sleeps.
+    // Every completion counts, even one that wakes no task: an expired alarm must be re-armed before the core sleeps.
     let completed = driver.stats.completed;
     if !driver.is_quiet() {
         driver.enter(false, wake)?;
@@ -257,7 +252,7 @@ fn look(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result
     Ok(news)
 }
 
-/// Runs tasks of a share that are ready, for about `slice` ns; how long that took.
+/// Runs the runnable tasks of a class for about `slice` ns and returns the elapsed time.
 fn run_slice(local: &Local, share: Share, slice: u64) -> u64 {
     if local.ready.is_empty(share) {
         return 0;
@@ -276,7 +271,7 @@ fn run_slice(local: &Local, share: Share, slice: u64) -> u64 {
     now() - began
 }
 
-/// The descriptor of something with one, and itself, to be held while the kernel works with it.
+/// Returns a file's descriptor and a reference that keeps it open during an operation.
 pub(super) fn handle<F: AsRawFd + 'static>(file: &Rc<F>) -> (RawFd, Rc<dyn Any>) {
     (file.as_raw_fd(), Rc::clone(file) as Rc<dyn Any>)
 }

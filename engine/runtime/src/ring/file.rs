@@ -13,9 +13,9 @@ use std::{
     rc::Rc,
 };
 
-/// Bytes that one operation writes at most: what another file writes meanwhile waits for no more.
+/// Maximum size of a single write operation, which bounds the delay for concurrent writes.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// Larger ones go in pieces of this: nobody waits for one soon, and whatever else the disk has to do waits for a piece at most.
+/// Chunk size for larger writes. These are not latency-critical, and other disk I/O waits for at most one chunk.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A file of the core that opened it.
@@ -29,7 +29,7 @@ pub struct RingFile {
 /// Aligned memory to write from.
 pub struct RingBuf(Memory);
 
-/// What was read.
+/// Data returned by a read.
 pub struct RingBytes(Memory);
 
 impl std::ops::Deref for RingBytes {
@@ -70,7 +70,7 @@ pub(super) fn disk_error(doing: &'static str, path: &Path, source: io::Error) ->
     IoError::Disk { doing, path: path.to_path_buf(), source }
 }
 
-/// Whether the kernel only wants to be asked again.
+/// Whether the operation should be retried.
 fn passes(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
 }
@@ -89,8 +89,7 @@ impl RingFile {
         let (mut memory, mut done) = (buf.0, 0);
         let len = IoBuf::len(&memory);
         check_aligned("write", &self.path, position, len)?;
-        // A short write is legal and rare: a signal, or a disk that is about to be full. What is written again is whole blocks, from the
-        // last one that was written whole.
+        // A short write is legal but rare (a signal, or a nearly full disk). Resume after the last completely written block.
         while done < len {
             let piece = done..len.min(done + if len <= WRITE_BYTES_MAX { len } else { PIECE_BYTES });
             let (wrote, back) = self.local.write(self.handle(), position + done as u64, memory, piece, synced).await;
@@ -128,7 +127,7 @@ impl File for RingFile {
     async fn read_at(&self, position: u64, len: usize) -> Result<RingBytes> {
         check_aligned("read", &self.path, position, len)?;
         let (mut memory, mut done) = (Memory::new(len), 0);
-        // Fewer bytes than asked for are mostly the end of the file, which is sure once there are none, or not a whole block.
+        // A short read usually means EOF. That is certain after an empty read or a partial block.
         while done < len {
             let (read, back) = self.local.read(self.handle(), position + done as u64, memory, done, len - done).await;
             memory = back.expect("a read gives its memory back");
@@ -151,7 +150,7 @@ impl File for RingFile {
         self.write(position, buf, false).await
     }
 
-    /// One operation of the kernel instead of two, where one can write it all: it syncs when the write has ended, and the core is woken once.
+    /// Writes and syncs in one kernel operation if the buffer is small enough, so that the core is woken only once.
     async fn write_synced_at(&self, position: u64, buf: RingBuf) -> Result<()> {
         if IoBuf::len(&buf) <= WRITE_BYTES_MAX {
             return self.write(position, buf, true).await;
@@ -174,7 +173,7 @@ impl File for RingFile {
             Some(file) => {
                 self.pool.call("close", move || crate::sys::close(file.into())).await?.map_err(|e| disk_error("close", &self.path, e))
             }
-            // An operation that was given up still needs it: it closes when that has ended.
+            // A cancelled operation still holds the file, which closes when that operation completes.
             None => Ok(()),
         }
     }

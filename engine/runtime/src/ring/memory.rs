@@ -1,7 +1,6 @@
-//! Aligned memory that the kernel reads and writes directly.
+//! Aligned buffers for direct I/O.
 //!
-//! Freed memory is kept by the thread that freed it, for the next who asks: the allocator would cut and merge blocks of these
-//! sizes all day. Sizes are powers of two from one block to [`KEPT_BYTES_MAX`]; larger ones come and go.
+//! Freed buffers are cached per thread, so the allocator does not constantly split and merge blocks of these sizes. Size classes are powers of two from one block to [`KEPT_BYTES_MAX`]; larger buffers are not cached.
 #![expect(unsafe_code, reason = "the kernel wants addresses, aligned as no Vec is")]
 
 use crate::{IoBuf, limits::BLOCK_BYTES};
@@ -13,11 +12,11 @@ use std::{
     slice,
 };
 
-/// Memory larger than this is not kept, in bytes.
+/// Size of the largest cached buffer, in bytes.
 const KEPT_BYTES_MAX: usize = 4 << 20;
-/// A thread keeps so many bytes at most.
+/// Maximum bytes cached per thread.
 const KEPT_BYTES_ALL: usize = 8 << 20;
-/// Sizes that are kept.
+/// Number of size classes.
 const SIZES: usize = (KEPT_BYTES_MAX / BLOCK_BYTES).trailing_zeros() as usize + 1;
 
 #[derive(Default)]
@@ -40,7 +39,7 @@ thread_local! {
     static KEPT: RefCell<Kept> = RefCell::default();
 }
 
-/// Which size of those that are kept, if it is one.
+/// Returns the size class of `capacity`, or `None` if it is too large to cache.
 fn class(capacity: usize) -> Option<usize> {
     (capacity <= KEPT_BYTES_MAX).then(|| (capacity / BLOCK_BYTES).trailing_zeros() as usize)
 }
@@ -62,7 +61,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Room for at least `bytes`, nothing of it written.
+    /// Returns an empty buffer with a capacity of at least `bytes`.
     pub(super) fn new(bytes: usize) -> Self {
         let blocks = bytes.div_ceil(BLOCK_BYTES).max(1);
         let capacity = if blocks * BLOCK_BYTES <= KEPT_BYTES_MAX { blocks.next_power_of_two() } else { blocks } * BLOCK_BYTES;
@@ -81,17 +80,17 @@ impl Memory {
         Self { at, capacity, filled: 0 }
     }
 
-    /// Where byte `from` lies, with as many bytes behind it as `len`, for the kernel to write to or to read from.
+    /// Returns a pointer to `len` bytes starting at `from`, for kernel I/O.
     ///
     /// # Panics
-    /// If that is not inside.
+    /// If the range exceeds the capacity.
     pub(super) fn place(&self, from: usize, len: usize) -> *mut u8 {
         assert!(from.checked_add(len).is_some_and(|end| end <= self.capacity), "{len} bytes from {from} of {} bytes", self.capacity);
         // SAFETY: just checked to lie inside the allocation.
         unsafe { self.at.as_ptr().add(from) }
     }
 
-    /// The kernel has written the first `len` bytes.
+    /// Marks the first `len` bytes as written by the kernel.
     pub(super) fn written(&mut self, len: usize) {
         assert!(len <= self.capacity, "{len} bytes written to {} bytes", self.capacity);
         self.filled = len;
@@ -115,18 +114,18 @@ impl IoBuf for Memory {
 
     fn put(&mut self, bytes: &[u8]) {
         let to = self.grow(bytes.len());
-        // SAFETY: `grow` has made sure that there is room; what is borrowed from elsewhere does not overlap with memory of ours.
+        // SAFETY: `grow` checked the capacity, and the borrowed `bytes` cannot overlap this buffer.
         unsafe { to.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) }
     }
 
     fn put_zeros(&mut self, n: usize) {
         let to = self.grow(n);
-        // SAFETY: `grow` has made sure that there is room.
+        // SAFETY: `grow` checked the capacity.
         unsafe { to.write_bytes(0, n) }
     }
 
     fn filled(&mut self) -> &mut [u8] {
-        // SAFETY: the first `filled` bytes are ours alone and have been written.
+        // SAFETY: the first `filled` bytes are initialised and exclusively borrowed.
         unsafe { slice::from_raw_parts_mut(self.at.as_ptr(), self.filled) }
     }
 
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_is_written_over() {
+    fn truncated_bytes_are_overwritten() {
         let mut memory = Memory::new(4096);
         memory.put(b"stays goes");
         IoBuf::truncate(&mut memory, 6);

@@ -1,11 +1,18 @@
-//! The production backend: one io_uring and one loop per core, O_DIRECT files, and nothing between the two.
+//! The production backend: one io_uring and one event loop per core, with O_DIRECT files.
 //!
 //! ```text
 //!   tasks -> operations, timers, watches -> one call of the kernel per turn -> completions -> tasks
 //! ```
 //!
-//! In reading order: [`tasks`] which tasks are ready, and how other threads make them so · [`timers`] · [`driver`] the ring · [`executor`] the loop · [`patience`] and [`contention`] whether it sleeps at once ·
-//! [`memory`] what the disk reads and writes · [`file`] · [`net`] · [`raw`] receiving into spare capacity.
+//! Modules, in reading order:
+//! - [`tasks`]: run queues and cross-thread wake-ups
+//! - [`timers`]: the timer queue
+//! - [`driver`]: io_uring submission and completion
+//! - [`executor`]: the event loop
+//! - [`idle_poll`], [`contention`]: whether to busy-poll before sleeping
+//! - [`memory`]: aligned buffers
+//! - [`file`], [`net`]: files and sockets
+//! - [`raw`]: receiving into spare capacity
 //!
 //! A task that panics halts the node. A core that ends leaks what its tasks hold.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the door: here the world is touched")]
@@ -45,7 +52,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The door of one core.
+/// Runtime handle of one io_uring core.
 #[derive(Clone)]
 pub struct RingRt {
     shared: Rc<Shared>,
@@ -89,7 +96,7 @@ impl Backend for RingRt {
 }
 
 impl RingRt {
-    /// What the ring of this core has done.
+    /// Returns the io_uring statistics of this core.
     #[must_use]
     pub fn stats(&self) -> RingStats {
         self.shared.local.stats()

@@ -1,7 +1,6 @@
 //! Sockets on the core's ring.
 //!
-//! The kernel tells when a socket has something to receive (one watch for its whole life); what is there is then received straight into
-//! the caller's buffer. Sending tries at once, and waits only for a socket that is full. Nothing is buffered here.
+//! One multishot poll per socket reports readability, and data is received directly into the caller's buffer. A send is attempted immediately and waits only if the send buffer is full. Nothing is buffered here.
 
 use super::{
     driver::Readiness,
@@ -18,7 +17,7 @@ use std::{
     rc::Rc,
 };
 
-/// Pieces handed to the kernel in one call.
+/// Maximum number of buffers per send call.
 const PIECES_PER_CALL_MAX: usize = 64;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -27,7 +26,7 @@ pub(super) fn net_error(doing: impl Into<String>) -> impl FnOnce(io::Error) -> I
     move |source| IoError::Net { doing: doing.into(), source }
 }
 
-/// Asks the kernel about a socket until it goes.
+/// A multishot poll on a socket, cancelled on drop.
 struct Watch {
     local: Rc<Local>,
     readiness: Rc<Readiness>,
@@ -41,7 +40,7 @@ impl Watch {
         Self { local: Rc::clone(local), readiness, key }
     }
 
-    /// Tries `what` until it does not have to wait. Other tasks run first if this one has used up its slice: a socket may always be ready.
+    /// Retries `what` until it does not return `WouldBlock`. Yields first if the time slice has expired, because a socket may always be ready.
     async fn when_ready<T>(&self, mut what: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.local.yield_if_needed().await;
         loop {
@@ -64,7 +63,7 @@ impl Drop for Watch {
     }
 }
 
-/// What both halves of a connection share. The socket may outlive it, while the kernel still waits for it to take bytes.
+/// State shared by both halves of a connection. The socket can outlive it while a poll for writability is in flight.
 struct Stream {
     watch: Watch,
     socket: Rc<Socket>,
@@ -138,7 +137,7 @@ impl ConnRead for RingRead {
     async fn recv(&mut self, into: &mut BytesMut) -> Result<usize> {
         let Stream { watch, socket, .. } = &*self.0;
         let received = watch.when_ready(|| super::raw::fill(into, |spare| socket.recv(spare))).await.map_err(net_error("receive"))?;
-        // A stream that gave less than there was room for has been emptied, which saves finding that out by another call.
+        // A short read means that the socket is drained, which saves another system call.
         if !into.spare_capacity_mut().is_empty() {
             watch.readiness.emptied();
         }
@@ -179,7 +178,7 @@ impl ConnWrite for RingWrite {
     }
 
     fn shutdown(&mut self) {
-        // An error means that the peer was faster.
+        // An error means that the peer has already closed the connection.
         let _ = self.0.socket.shutdown(Shutdown::Both);
     }
 }

@@ -1,25 +1,22 @@
-//! Whether an idle core should look for news for a moment before it sleeps. Pure.
+//! Decides whether an idle core busy-polls before it sleeps. Does no I/O.
 //!
-//! To sleep and to be woken costs tens of microseconds, most of it before the CPU runs again; a disk takes about as long to answer, and a
-//! client who was answered often asks again as soon. So a core that waits for one of them looks first, as Seastar's reactors do
-//! (`--idle-poll-time-us`). Where looking finds nothing, it is left out the next times, twice as many each time: an idle core does not look.
+//! Sleeping and waking up costs tens of microseconds, mostly CPU wake-up latency. A disk operation takes about as long, and a client often sends its next request as quickly. So a core polls first, like Seastar's reactors (`--idle-poll-time-us`). Unsuccessful polls cause exponential backoff, so a core without load rarely polls.
 
 use std::time::Duration;
 
-/// At most so many times (powers of two) in a row a core does not look after looks that found nothing: for a disk, which will answer in any
-/// case, and for anything else.
+/// Maximum number of consecutive skipped polls (powers of two): when waiting for the disk, which is certain to respond, and otherwise.
 const SKIP_MAX: [u32; 2] = [4, 64];
 
-/// What an idle core waits for.
+/// The event that an idle core waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum For {
-    /// A disk that is at work.
+    /// Completion of in-flight disk I/O.
     Disk,
-    /// Whatever comes.
+    /// Any other event.
     Anything,
 }
 
-/// See the module.
+/// Busy-poll policy with exponential backoff per kind of wait.
 #[derive(Debug)]
 pub(super) struct Patience {
     look_ns: u64,
@@ -33,12 +30,12 @@ struct Habit {
 }
 
 impl Patience {
-    /// Looks last `look` at most; none at all if that is zero.
+    /// Creates a policy that polls for `duration`. Zero disables polling.
     pub(super) fn new(look: Duration) -> Self {
         Self { look_ns: look.as_nanos() as u64, habits: Default::default() }
     }
 
-    /// For how long to look now, in ns, if at all. A disk is worth twice the time: how long it will take is known roughly, and often not much less.
+    /// Returns how long to poll now, in ns, or `None` to sleep. Disk waits get twice the time, because disk latency is predictable and often close to that.
     pub(super) fn look(&mut self, what: For) -> Option<u64> {
         let habit = &mut self.habits[what as usize];
         if self.look_ns == 0 {
@@ -51,7 +48,7 @@ impl Patience {
         Some(if what == For::Disk { 2 * self.look_ns } else { self.look_ns })
     }
 
-    /// A look has found something, or has not.
+    /// Records whether a poll found an event.
     pub(super) fn looked(&mut self, what: For, found: bool) {
         let habit = &mut self.habits[what as usize];
         habit.skip_next = if found { 0 } else { (2 * habit.skip_next).clamp(1, SKIP_MAX[what as usize]) };
@@ -64,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_finds_goes_on_looking_and_who_does_not_stops() {
+    fn unsuccessful_polls_back_off() {
         let mut patience = Patience::new(Duration::from_micros(200));
         let looks = |patience: &mut Patience, what, found: bool| {
             let times = (0..1_000).filter(|_| {

@@ -1,4 +1,4 @@
-//! The one call of receiving that needs `unsafe`, with a safe face.
+//! Safe wrapper for receiving into uninitialised memory.
 #![expect(unsafe_code, reason = "spare capacity that the kernel has filled has no safe face in our dependencies")]
 
 use bytes::{BufMut, BytesMut};

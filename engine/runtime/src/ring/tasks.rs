@@ -1,14 +1,13 @@
-//! Which tasks are ready: the core's own two queues, and the inbox through which other threads make tasks ready.
+//! A core's two run queues, and the inbox for wake-ups from other threads.
 //!
 //! ```text
 //!   a task of this core wakes another  ->  its queue, serve or background
 //!   another thread wakes a task        ->  inbox, and the core if it is asleep -> its queue
 //! ```
 //!
-//! Queues are as long as there are tasks at most, since a task lies in at most one of them, once.
+//! The queues are bounded by the number of tasks, since a task is queued at most once.
 //!
-//! A core goes to sleep in two steps: it says that it will ([`Inbox::doze`]), and looks into the inbox once more. Whoever puts something in looks
-//! whether the core has said so. Both steps are in one order that all threads agree on, so that at least one of the two sees the other.
+//! Before sleeping, a core sets a flag ([`Inbox::prepare_park`]) and then checks the inbox again. A waker pushes its task and then checks the flag. Both use sequentially consistent fences, so at least one side sees the other's write.
 
 use crate::Share;
 use async_task::Runnable;
@@ -41,7 +40,7 @@ impl Ready {
         }
     }
 
-    /// Puts a task behind all others of its queue. One of [`Share::First`] goes before them, unless it yields to them.
+    /// Enqueues a task at the back. A [`SchedulingClass::First`] task goes to the front unless it yielded.
     pub(super) fn push(&self, task: Task, yields: bool) {
         let share = *task.metadata();
         let mut queue = self.of(share).borrow_mut();
@@ -66,14 +65,14 @@ thread_local! {
     static HERE: RefCell<Option<(Arc<Inbox>, Rc<Ready>)>> = const { RefCell::new(None) };
 }
 
-/// Makes this thread the one that runs the tasks of `inbox`, until the guard goes.
+/// Registers this thread as the executor of `inbox` until the guard is dropped.
 pub(super) fn enter(inbox: &Arc<Inbox>, ready: &Rc<Ready>) -> Here {
     let before = HERE.replace(Some((Arc::clone(inbox), Rc::clone(ready))));
     assert!(before.is_none(), "a thread runs one core");
     Here
 }
 
-/// See [`enter`].
+/// Guard returned by [`enter`].
 pub(super) struct Here;
 
 impl Drop for Here {
@@ -82,7 +81,7 @@ impl Drop for Here {
     }
 }
 
-/// What other threads see of a core.
+/// Queue of a core's tasks that other threads have woken.
 pub(super) struct Inbox {
     tasks: SegQueue<Task>,
     asleep: AtomicBool,
@@ -91,16 +90,16 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// `wake` has the core come out of its sleep, and may be called by any thread.
+    /// Creates an inbox. `wake` unparks the core and may be called from any thread.
     pub(super) fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         let (asleep, closed) = (AtomicBool::new(false), AtomicBool::new(false));
         Arc::new(Self { tasks: SegQueue::new(), asleep, closed, wake: Box::new(wake) })
     }
 
-    /// Makes a task of the core ready, from whatever thread; `yields` if it has woken itself.
+    /// Schedules a task from any thread. `yields` means that the task woke itself.
     pub(super) fn schedule(self: &Arc<Self>, task: Task, yields: bool) {
         let mut task = Some(task);
-        // It cannot be asked while the thread is on its way out; then this is another thread than the core's.
+        // The thread-local is unavailable during thread exit; treat that as a cross-thread wake-up.
         let _ = HERE.try_with(|here| {
             if let Some((inbox, ready)) = &*here.borrow()
                 && Arc::ptr_eq(inbox, self)
@@ -125,17 +124,17 @@ impl Inbox {
         }
     }
 
-    /// Whether others have made nothing ready.
+    /// Whether the inbox has no tasks.
     pub(super) fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
 
-    /// What others have made ready since.
+    /// Pops the next task woken by another thread.
     pub(super) fn take(&self) -> Option<Task> {
         self.tasks.pop()
     }
 
-    /// Says that the core goes to sleep. False if it must not, since there is something in the inbox.
+    /// Marks the core as sleeping. Returns false if it must stay awake because the inbox is not empty.
     pub(super) fn doze(&self) -> bool {
         self.asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -146,12 +145,12 @@ impl Inbox {
         false
     }
 
-    /// Says that it is awake.
+    /// Marks the core as awake.
     pub(super) fn awake(&self) {
         self.asleep.store(false, Ordering::Relaxed);
     }
 
-    /// The core has ended: what is woken from here on is forgotten.
+    /// Marks the core as stopped. Tasks woken from now on are leaked.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         while let Some(task) = self.tasks.pop() {

@@ -6,7 +6,7 @@ fn background_gets_its_part_of_a_busy_core() {
 }
 
 #[test]
-fn who_comes_first_goes_before_those_who_wait_and_yields_to_them() {
+fn priority_task_runs_first_and_yields_to_others() {
     crate::backend_tests::who_comes_first_goes_before_those_who_wait_and_yields_to_them::<super::RingRt>();
 }
 

@@ -1,4 +1,4 @@
-//! Who wants to be woken when.
+//! The timer queue of a core.
 
 use std::{
     cell::RefCell,
@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Wakers by the moment (ns) and a number that tells those of one moment apart.
+/// Wakers keyed by deadline (ns) and a sequence number.
 #[derive(Default)]
 pub(super) struct Timers {
     waiting: BTreeMap<(u64, u64), Waker>,
@@ -17,12 +17,12 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// The next moment at which somebody wants to be woken.
+    /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<u64> {
         self.waiting.first_key_value().map(|((moment, _), _)| *moment)
     }
 
-    /// Takes out whoever wanted to be woken by `now`.
+    /// Moves the wakers of all timers expired at `now` to `wake`.
     pub(super) fn due(&mut self, now: u64, wake: &mut Vec<Waker>) {
         while let Some(first) = self.waiting.first_entry()
             && first.key().0 <= now
@@ -32,7 +32,7 @@ impl Timers {
     }
 }
 
-/// Ends at a moment. Begins when it is first polled.
+/// A sleep future. Its duration counts from the first poll.
 pub(super) struct Sleep {
     timers: Rc<RefCell<Timers>>,
     now: fn() -> u64,
@@ -41,7 +41,7 @@ pub(super) struct Sleep {
 }
 
 impl Sleep {
-    /// `after` ns of the clock `now`.
+    /// Creates a sleep of `after` ns on the clock `now`.
     pub(super) fn new(timers: &Rc<RefCell<Timers>>, now: fn() -> u64, after: u64) -> Self {
         Self { timers: Rc::clone(timers), now, after, key: None }
     }

@@ -1,4 +1,4 @@
-//! Connections as a node sees them: the model of `net`, with futures.
+//! Simulated sockets: the async interface to the network model in `net`.
 
 use super::{
     net::{Io, Net, Side, Syn, latency},
@@ -51,7 +51,7 @@ impl Drop for Socket {
 }
 
 impl SimRt {
-    /// The network, unless this life is over.
+    /// Returns the network, or `None` if this incarnation of the node has ended.
     fn net(&self) -> Option<std::cell::RefMut<'_, Net>> {
         self.world.alive(self.node, self.life).then(|| self.world.net.borrow_mut())
     }

@@ -1,9 +1,9 @@
-//! Where all chance of a simulation comes from: one seed, one stream, one count of what chance did.
+//! The simulator's source of randomness: one seeded stream, with counts of the injected faults.
 
 use super::{Draw, faults::FaultPlan};
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-/// The stream, the plan of faults and the coverage table.
+/// The random stream, the fault plan and the coverage counters.
 #[derive(Debug)]
 pub(super) struct Dice {
     draw: Draw,
@@ -31,13 +31,13 @@ impl Dice {
         self.below(len as u64) as usize
     }
 
-    /// A number of the range, all alike.
+    /// Returns a uniformly distributed number in the range.
     pub(super) fn within(&mut self, range: RangeInclusive<u64>) -> u64 {
         let (low, high) = range.into_inner();
         low + self.below(high - low + 1)
     }
 
-    /// A number of the range, small ones far more often: each power of two alike.
+    /// Returns a roughly log-uniform number in the range, so small values are far more likely.
     pub(super) fn skewed(&mut self, range: RangeInclusive<u64>) -> u64 {
         let (low, high) = range.into_inner();
         let doublings = (high / low.max(1)).max(1).ilog2();
@@ -65,14 +65,14 @@ impl Dice {
         happens
     }
 
-    /// Puts the elements into an order of the seed.
+    /// Shuffles the elements.
     pub(super) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.index(last + 1));
         }
     }
 
-    /// One more of `name` in the coverage table.
+    /// Increments the coverage counter `name`.
     pub(super) fn count(&mut self, name: &'static str) {
         *self.coverage.entry(name).or_default() += 1;
     }

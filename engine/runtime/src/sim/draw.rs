@@ -1,12 +1,13 @@
-//! Numbers that look like chance, from a seed: for the simulator, and for schedules that are known before anything runs.
+//! Seeded pseudorandom numbers for the simulator and for fault schedules generated before a run.
 
-/// splitmix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators"). Written out, nine lines, and not taken from a crate: a seed that failed must
-/// fail the same way after every update of dependencies.
+/// A splitmix64 generator (Steele, Lea and Flood, "Fast splittable pseudorandom number generators").
+///
+/// Implemented here so that a dependency update cannot change what a failing seed does.
 #[derive(Clone, Debug)]
 pub struct Draw(u64);
 
 impl Draw {
-    /// Begins the stream of a seed. Streams of the same seed for different ends take it with a constant of their own (`seed ^ CONSTANT`).
+    /// Creates a generator. For independent streams from one seed, use `seed ^ CONSTANT` with distinct constants.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
@@ -38,10 +39,10 @@ impl Draw {
         self.below(n) == 0
     }
 
-    /// One of several, all alike.
+    /// Returns a uniformly chosen element.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the slice is empty.
     pub fn any<T: Copy>(&mut self, of: &[T]) -> T {
         of[self.below(of.len() as u64) as usize]
     }

@@ -1,52 +1,48 @@
-//! What may go wrong in a simulation, beyond what always may.
+//! Faults that a simulation can inject.
 //!
-//! Always, without any plan: a crash keeps, drops or tears what was not synced; tasks run in any order; streams
-//! arrive in pieces of any size. Those are no faults but the contract of [`crate::rt`]. The plan adds what breaks a
-//! promise of the hardware. Whatever happens is counted in [`super::Sim::coverage`] under the name in the field's text.
+//! Even without a plan, a crash keeps, drops or tears unsynced data, tasks run in any order, and streams arrive in chunks of any size: the contract of [`crate::rt`] allows this. The plan adds hardware faults. Each is counted in [`super::Sim::coverage`] under the name given in its field's documentation.
 
 use std::time::Duration;
 
 /// Probabilities of faults, each between 0 (never) and 1 (always).
 #[derive(Clone, Debug, Default)]
 pub struct FaultPlan {
-    /// Of each read: one of its sectors goes bad, `read_error`. It answers EIO until it is written again.
+    /// Per read: one sector goes bad and returns EIO until rewritten (`read_error`).
     pub read_error: f64,
-    /// Of each write: answers EIO and leaves any mixture of old and new sectors, `write_error`.
+    /// Per write: returns EIO and leaves any mix of old and new sectors (`write_error`).
     pub write_error: f64,
-    /// Of each sync of a file: answers EIO and drops what was dirty; the next one succeeds, `sync_error`. Of each sync of a
-    /// directory: answers EIO, and either the next one covers its changes or nothing can be changed any more before
-    /// the file system is mounted anew, `sync_error` and then `file_system_read_only`.
+    /// Per sync: returns EIO (`sync_error`). A file loses its dirty data, and the next sync succeeds. For a directory, either the next sync covers the changes or the file system is read-only until remounted (`file_system_read_only`).
     pub sync_error: f64,
-    /// Of each write: it lands some blocks before or behind, and answers success, `misdirected_write`.
+    /// Per write: lands a few blocks away and reports success (`misdirected_write`).
     pub misdirected_write: f64,
-    /// Of each disk operation: it takes up to ten seconds, `disk_stall`.
+    /// Per disk operation: stalls for up to ten seconds (`disk_stall`).
     pub disk_stall: f64,
-    /// Of each crash: one bit of a stable file flips, `bit_rot`.
+    /// Per crash: one bit of a durable file flips (`bit_rot`).
     pub bit_rot: f64,
-    /// Of each crash: a synced name vanishes, `lost_name`.
+    /// Per crash: a synced directory entry disappears (`lost_name`).
     pub lost_name: f64,
-    /// Of each question for the wall time: it has jumped by up to an hour either way, `wall_jump`.
+    /// Per wall clock read: the clock jumps by up to an hour in either direction (`wall_jump`).
     pub wall_jump: f64,
-    /// The monotonic clock of a node goes wrong by up to this fraction either way, drawn at each start, `mono_drift`.
+    /// Maximum relative drift of a node's monotonic clock in either direction, chosen at each start (`mono_drift`).
     pub mono_drift: f64,
-    /// Of each poll: the core stands still for up to 100 ms first, `core_pause`.
+    /// Per poll: the core first pauses for up to 100 ms (`core_pause`).
     pub core_pause: f64,
-    /// Of each piece put on a stream: the connection is reset, `conn_reset`.
+    /// Per chunk sent: the connection is reset (`conn_reset`).
     pub conn_reset: f64,
-    /// Of each piece put on a stream: its link is clogged for up to two seconds, `link_clog`.
+    /// Per chunk sent: the link stalls for up to two seconds (`link_clog`).
     pub link_clog: f64,
-    /// Of each piece put on a stream: one bit flips on the way, `stream_bit_flip`.
+    /// Per chunk sent: one bit flips in transit (`stream_bit_flip`).
     pub stream_bit_flip: f64,
 }
 
 impl FaultPlan {
-    /// Nothing beyond what always may happen.
+    /// A plan without faults.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// What a correct node lives through without an operator: slow disks, crooked clocks, stuck cores, bad links.
+    /// Faults that a node must survive without an operator: slow disks, clock skew, paused cores, bad links.
     #[must_use]
     pub fn survivable() -> Self {
         Self {
@@ -60,7 +56,7 @@ impl FaultPlan {
         }
     }
 
-    /// Everything at once: a node may halt, but must not lie.
+    /// All faults. A node may halt but must not return wrong results.
     #[must_use]
     pub fn everything() -> Self {
         Self {
@@ -76,7 +72,7 @@ impl FaultPlan {
     }
 }
 
-/// One disk fault that a test asks for: the next fitting operation meets it, once.
+/// A one-shot disk fault that a test injects into the next matching operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     /// A sector of the next read goes bad (EIO until it is written again).
@@ -85,8 +81,7 @@ pub enum DiskFault {
     WriteError,
     /// The next sync fails with EIO: of a file, it drops what was dirty; of a directory, see [`FaultPlan::sync_error`].
     SyncError,
-    /// The next sync of a directory fails with EIO; its changes are still seen, and no later sync covers them. No file system
-    /// that we know does so; what knows an old name for what it is lives through it.
+    /// The next directory sync fails with EIO; its changes stay visible, but no later sync covers them. No known file system does this. Code that recognises stale names tolerates it.
     NamesGivenUp,
     /// The next write fails with ENOSPC.
     NoSpace,
@@ -99,7 +94,7 @@ pub enum DiskFault {
     Stall(Duration),
 }
 
-/// The operations that a [`DiskFault`] may fit.
+/// The kinds of operation that a [`DiskFault`] can apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiskOp {
     Read,

@@ -27,7 +27,7 @@ pub struct SimFile {
 }
 
 impl SimFile {
-    /// A handle that the disk has counted already.
+    /// Wraps an inode whose handle count has already been incremented.
     pub(super) fn opened(rt: SimRt, ino: Ino, path: PathBuf, writable: bool) -> Self {
         Self { rt, ino, path, writable }
     }
@@ -54,7 +54,7 @@ const SYNC_NS: std::ops::RangeInclusive<u64> = 30_000..=5_000_000;
 const NAME_NS: std::ops::RangeInclusive<u64> = 5_000..=500_000;
 
 impl SimRt {
-    /// Runs `op` on this node's disk, unless this life is over.
+    /// Runs `op` on this node's disk, unless this incarnation has ended.
     pub(super) fn with_disk<T>(&self, op: impl FnOnce(&mut Disk, &mut super::dice::Dice) -> T) -> Option<T> {
         if !self.world.alive(self.node, self.life) {
             return None;
@@ -64,8 +64,7 @@ impl SimRt {
         Some(op(&mut node.disk, &mut self.world.dice.borrow_mut()))
     }
 
-    /// Begins an operation with `begin` and ends it, some time later, with `end`, whose answer it gives.
-    /// `end` is told whether somebody still waits for the answer. Of a dead life: waits for ever.
+    /// Calls `begin`, then `end` after a simulated latency, and returns the result of `end`. The last argument of `end` is whether the future is still awaited. Never completes if this incarnation has ended.
     pub(super) async fn disk_op<B: 'static, T: 'static>(
         &self,
         op: DiskOp,
@@ -100,7 +99,7 @@ impl SimRt {
         later.await
     }
 
-    /// An operation on names, which has its effect at its end.
+    /// Runs a metadata operation, which takes effect on completion.
     pub(super) async fn name_op<T: 'static>(
         &self,
         doing: &'static str,
@@ -111,7 +110,7 @@ impl SimRt {
     }
 }
 
-/// Says what we were doing to which file.
+/// Returns a function that adds the operation and path to an error.
 pub(super) fn disk_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> IoError + use<> {
     let path = path.to_owned();
     move |source| IoError::Disk { doing, path, source }
@@ -183,7 +182,7 @@ impl File for SimFile {
     }
 }
 
-/// Memory to write from. As in production, no byte reaches the disk that nobody wrote.
+/// A simulated write buffer. As in production, only initialised bytes reach the disk.
 #[derive(Debug)]
 pub struct SimBuf {
     bytes: Vec<u8>,

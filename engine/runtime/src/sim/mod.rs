@@ -1,7 +1,6 @@
 //! The seeded simulator: whole clusters in one thread, one virtual time and one seed.
 //!
-//! The same seed, configuration and program give the same run, poll by poll ([`Sim::trace_hash`]). The program is
-//! whatever is generic over [`crate::Rt`]; a test starts it on simulated nodes, breaks things, and asks:
+//! The same seed, configuration and program give the same run, poll by poll ([`Sim::trace_hash`]). The program is any code generic over [`crate::Rt`]. A test starts it on simulated nodes, injects faults and checks the result:
 //!
 //! ```
 //! use millpond_runtime::{CoreId, File, IoBuf, NodeId, Open, Rt, sim::Sim};
@@ -24,17 +23,20 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! In reading order: [`faults`](FaultPlan) what may go wrong · `dice` chance · `world` the executor · `disk` the model of
-//! a disk · `file` files over it · `net` the model of a network · `conn` connections over it · `rt` the door · `node` what a
-//! test may do to a node.
+//! Modules, in reading order:
+//! - [`faults`](FaultPlan): the fault plan
+//! - `rng`: randomness
+//! - `world`: the executor
+//! - `disk`, `file`: the disk model and its files
+//! - `net`, `conn`: the network model and its connections
+//! - `rt`: the runtime trait implementation
+//! - `node`: test controls for a node
 //!
-//! What surprises most is that names are POSIX's: after a power cut a file is reachable only if its directory was synced
-//! after its creation, and a directory only if its *parent* was, up to the root; `create_dir_all` syncs nothing.
+//! Directories give only POSIX guarantees. A file is certain to survive a power failure only if its directory was synced after its creation, and a directory only if its *parent* was, up to the root. `create_dir_all` syncs nothing.
 //!
-//! Loops over seeds go through [`for_seeds`], which prints the command that replays a failing one.
+//! Loop over seeds with [`for_seeds`], which prints the command that replays a failure.
 //!
-//! What a program must not do here: use `tokio::select!` without `biased` (it draws from the thread's own randomness), or
-//! loop over a map with a random hasher: the same seed would give other runs.
+//! To stay deterministic, a program must not use `tokio::select!` without `biased` (it uses thread-local randomness) or iterate over a map with a random hasher.
 
 mod conn;
 mod dice;
@@ -63,12 +65,12 @@ use world::{RunEnd, State, World};
 /// How long [`Sim::block_on`] lets its task run, in virtual time.
 const BLOCK_ON_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
-/// What a simulation starts from.
+/// Configuration of a simulation.
 #[derive(Clone, Debug, Default)]
 pub struct SimConfig {
-    /// Decides everything that is not decided by the test.
+    /// Seed of all random choices.
     pub seed: u64,
-    /// What may go wrong.
+    /// Fault probabilities.
     pub faults: FaultPlan,
 }
 
@@ -79,7 +81,7 @@ impl From<u64> for SimConfig {
     }
 }
 
-/// Why a run ended otherwise than the test wanted. Each names the seed.
+/// Reason why a run ended unexpectedly. Each variant includes the seed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Stopped {
@@ -93,7 +95,7 @@ pub enum Stopped {
         /// The panic's message.
         message: String,
     },
-    /// Nothing is ready, no timer runs, and what was waited for has not come.
+    /// No task is runnable, no timer is pending, and the awaited condition is still false.
     #[error("seed {seed}: deadlock; waiting: {}", Names(tasks))]
     Deadlock {
         /// The seed of the run.
@@ -118,7 +120,7 @@ pub enum Stopped {
         seed: u64,
         /// The node.
         node: NodeId,
-        /// What it halted with, if it did.
+        /// The halt message, if the node halted.
         halted: Option<String>,
     },
     /// Tasks wake each other for ever.
@@ -151,7 +153,7 @@ impl fmt::Debug for Sim {
 }
 
 impl Sim {
-    /// An empty world: from a [`SimConfig`], or from a seed alone.
+    /// Creates an empty simulation from a [`SimConfig`] or a seed.
     #[must_use]
     pub fn new(config: impl Into<SimConfig>) -> Self {
         let SimConfig { seed, faults } = config.into();
@@ -167,7 +169,7 @@ impl Sim {
         SimNode { world: self.world.clone(), id }
     }
 
-    /// Runs until `done`, for at most `limit` of virtual time. `done` is asked before every poll.
+    /// Runs until `done` returns true, for at most `limit` of virtual time. `done` is called before every poll.
     pub fn run_until(&self, done: impl FnMut() -> bool, limit: Duration) -> Result<(), Stopped> {
         let seed = self.world.seed;
         let end = self.world.now.get().saturating_add(nanos(limit));
@@ -187,7 +189,7 @@ impl Sim {
         Ok(())
     }
 
-    /// Runs a task on core 0 of a node until it has its result, or, after a day of virtual time, gives up.
+    /// Runs a task to completion on core 0 of a node. Times out after a day of virtual time.
     pub fn block_on<T: 'static, F: Future<Output = T> + 'static>(&self, node: NodeId, task: impl FnOnce(SimRt) -> F) -> Result<T, Stopped> {
         let result = Rc::new(RefCell::new(None));
         let (slot, node) = (result.clone(), self.node(node));
@@ -204,8 +206,7 @@ impl Sim {
         answer.ok_or_else(|| Stopped::NodeDown { seed: self.world.seed, node: node.id, halted: self.halted(node.id) })
     }
 
-    /// Cuts the power of a node: its tasks are dropped, un-synced data is kept, lost or torn by the seed, and nobody
-    /// answers for it. So it goes too if only its process was gone. Off already: nothing happens.
+    /// Cuts a node's power: its tasks are dropped, unsynced data is kept, lost or torn, and it stops responding on the network. Also applies after the process has exited. Does nothing if the node is already off.
     pub fn crash(&self, node: NodeId) {
         let node = self.node(node);
         let off = self.world.nodes.borrow().get(&node.id).is_none_or(|node| node.state == State::Off);
@@ -214,15 +215,14 @@ impl Sim {
         }
     }
 
-    /// Ends the process of a node (`kill -9`): what it wrote is there but still not synced, its sockets are closed.
+    /// Kills a node's process (`kill -9`). Written data stays visible but unsynced, and sockets are closed.
     pub fn kill(&self, node: NodeId) {
         if self.node(node).is_up() {
             self.world.exit(node, "kill");
         }
     }
 
-    /// Cuts the power of a node instead of its poll number `poll` of this life, counted from 0. [`SimNode::polls`] tells how
-    /// many there were: trying each number once crashes at every await.
+    /// Cuts a node's power just before poll number `poll` (from 0) of this incarnation. Trying every number up to [`SimNode::polls`] tests a crash at every await.
     pub fn crash_at_poll(&self, node: NodeId, poll: u64) {
         let node = self.node(node);
         if let Some(node) = self.world.nodes.borrow_mut().get_mut(&node.id) {
@@ -230,7 +230,7 @@ impl Sim {
         }
     }
 
-    /// Ends the process of a node instead of its poll number `poll` of this life, as [`Sim::crash_at_poll`] cuts its power.
+    /// Like [`Sim::crash_at_poll`], but kills only the process.
     pub fn kill_at_poll(&self, node: NodeId, poll: u64) {
         let node = self.node(node);
         if let Some(node) = self.world.nodes.borrow_mut().get_mut(&node.id) {
@@ -254,7 +254,7 @@ impl Sim {
         self.world.nodes.borrow().get(&node).and_then(|node| node.halted.clone())
     }
 
-    /// What happened how often, faults and outcomes of crashes, since the beginning.
+    /// Returns how often each fault and crash outcome has occurred.
     #[must_use]
     pub fn coverage(&self) -> BTreeMap<&'static str, u64> {
         self.world.dice.borrow().coverage().clone()
@@ -295,13 +295,13 @@ impl Sim {
         self.world.net.borrow_mut().clog(&self.world, from, to, nanos(d));
     }
 
-    /// What is sent from `from` to `to` takes this many times as long, until healed; 1 is a healthy link.
+    /// Multiplies the latency from `from` to `to` until healed; 1 is a healthy link.
     pub fn slow_link(&self, from: NodeId, to: NodeId, times: u64) {
         self.world.dice.borrow_mut().count("link_slow");
         self.world.net.borrow_mut().slow_down(from, to, times);
     }
 
-    /// Ends a cut, a clog or slowness; what waited arrives.
+    /// Restores a cut, clogged or slow link. Queued data is delivered.
     pub fn heal(&self, from: NodeId, to: NodeId) {
         self.world.net.borrow_mut().heal(&self.world, from, to);
     }

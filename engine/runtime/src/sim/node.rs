@@ -1,4 +1,4 @@
-//! What a test may do to one node and its disk.
+//! Test controls for one node and its disk.
 
 use super::{
     DiskFault, SimRt,
@@ -25,7 +25,7 @@ pub struct SimNode {
 }
 
 impl SimNode {
-    /// Its number.
+    /// Returns the node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.id
@@ -47,7 +47,7 @@ impl SimNode {
         self.world.spawn((self.id, core, self.life()), "main", Box::pin(task));
     }
 
-    /// A core's door, to be used inside of a run or for what needs no waiting.
+    /// Returns a core's runtime handle, for use inside a run or for calls that do not wait.
     #[must_use]
     pub fn rt(&self, core: CoreId) -> SimRt {
         SimRt { world: self.world.clone(), node: self.id, core, life: self.life() }
@@ -69,7 +69,7 @@ impl SimNode {
         self.world.nodes.borrow().get(&self.id).map_or(0, |node| node.polls)
     }
 
-    /// Has a core stand still for `d`: its tasks are not polled, time goes on.
+    /// Pauses a core for `d`: time advances, but its tasks are not polled.
     pub fn pause(&self, core: CoreId, d: Duration) {
         self.world.pause_core(self.id, core, self.world.now.get() + super::nanos(d));
     }
@@ -123,17 +123,17 @@ impl SimDisk {
         self.with(|disk, _| disk.files())
     }
 
-    /// Up to `len` bytes of what the node sees.
+    /// Reads up to `len` bytes of a file's visible contents.
     pub fn read(&self, path: &Path, position: u64, len: usize) -> io::Result<Vec<u8>> {
         self.with(|disk, _| disk.visible_image(path).map(|image| image.read(position, len)))
     }
 
-    /// Up to `len` bytes of what a power cut surely leaves of a file (if it leaves the name).
+    /// Reads up to `len` bytes of a file's durable contents. Its name may not be durable.
     pub fn read_stable(&self, path: &Path, position: u64, len: usize) -> io::Result<Vec<u8>> {
         self.with(|disk, _| disk.stable_image(path).map(|image| image.read(position, len)))
     }
 
-    /// Flips the bits of `mask` in the byte at `position` of the stable contents: rot.
+    /// Corrupts the durable byte at `position` by flipping the bits of `mask`.
     pub fn flip(&self, path: &Path, position: u64, mask: u8) -> io::Result<()> {
         self.with(|disk, dice| {
             dice.count("bit_rot");
@@ -141,22 +141,22 @@ impl SimDisk {
         })
     }
 
-    /// Makes the 512-byte sector at `position` answer EIO until it is written.
+    /// Makes the 512-byte sector at `position` return EIO until it is rewritten.
     pub fn spoil(&self, path: &Path, position: u64) -> io::Result<()> {
         self.with(|disk, _| disk.spoil(path, position))
     }
 
-    /// Has a name vanish for good.
+    /// Permanently removes a directory entry.
     pub fn lose_name(&self, path: &Path) -> io::Result<()> {
         self.with(|disk, dice| disk.lose_name(path, dice))
     }
 
-    /// Has the next fitting operation on a path that contains `piece` meet a fault, once.
+    /// Injects a fault, once, into the next matching operation on a path that contains `piece`.
     pub fn inject(&self, piece: &str, fault: DiskFault) {
         self.with(|disk, _| disk.want(piece, fault));
     }
 
-    /// Forgets the faults that were asked for and have not happened, and makes the disk as fast as a healthy one. Bad sectors stay.
+    /// Clears pending injected faults and restores normal speed. Bad sectors remain.
     pub fn calm(&self) {
         self.with(|disk, _| disk.calm());
     }

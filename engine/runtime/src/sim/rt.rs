@@ -1,4 +1,4 @@
-//! [`SimRt`]: one core's door to the simulated world.
+//! [`SimRt`]: the simulator's implementation of the runtime trait.
 
 use super::{
     conn::{SimConn, SimListener},
@@ -23,7 +23,7 @@ use std::{
 /// Milliseconds since 1970 at the beginning of every simulation: a day in November 2023.
 const WALL_START_MS: i64 = 1_700_000_000_000;
 
-/// One core's door, for one life of its node: after a crash it does nothing, answers nothing and wakes nobody.
+/// Runtime handle of one core in one incarnation of a node. After a crash, its operations have no effect and never complete.
 #[derive(Clone)]
 pub struct SimRt {
     pub(super) world: Rc<World>,
@@ -84,7 +84,7 @@ impl Rt for SimRt {
         self.world.dice.borrow_mut().bits()
     }
 
-    // Nobody else is here.
+    // CPU contention is not simulated.
     fn is_crowded(&self) -> bool {
         false
     }
@@ -191,7 +191,7 @@ impl Rt for SimRt {
 }
 
 impl SimRt {
-    /// What `make` makes, `delay` later, if this life lasts that long.
+    /// Returns a future that resolves to `make()` after `delay`, if this incarnation is still running.
     pub(super) fn later<T: 'static>(&self, delay: Nanos, make: impl FnOnce() -> T + 'static) -> Later<T> {
         let later = Later::new();
         let (slot, rt) = (later.0.clone(), self.clone());
@@ -203,7 +203,7 @@ impl SimRt {
         later
     }
 
-    /// Nanoseconds of the world in which this node's clock advances by `d`.
+    /// Returns the simulated nanoseconds in which this node's drifting clock advances by `d`.
     fn true_delay(&self, d: Duration) -> Nanos {
         let drift = self.world.nodes.borrow().get(&self.node).map_or(0, |node| node.clock.drift_ppb);
         let exact = d.as_nanos() * 1_000_000_000 / (1_000_000_000 + i128::from(drift)) as u128;
@@ -222,7 +222,7 @@ fn yield_once(really: bool) -> impl Future<Output = ()> + 'static {
     })
 }
 
-/// Begins when it is first polled; ends a little late, as timers do.
+/// A sleep that starts at the first poll and ends slightly late, like a real timer.
 struct Sleep {
     rt: SimRt,
     wanted: Duration,

@@ -1,4 +1,4 @@
-//! The simulator itself: executor, clocks, lives of nodes. Disk, its faults and the network have files of their own.
+//! Tests of the simulator's executor, clocks and node restarts. Disk, fault and network tests are in submodules.
 
 mod disk;
 mod faults;
@@ -27,7 +27,7 @@ fn filled(file: &SimFile, blocks: usize, byte: u8) -> SimBuf {
     buf
 }
 
-/// A file server: stores what arrives in blocks, and answers each with one byte once it is synced.
+/// A file server that writes received data in blocks and acknowledges each with one byte after syncing.
 async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
     let listener = rt.listen("0.0.0.0:7400".parse().expect("an address")).await?;
     let file = Rc::new(rt.open(Path::new("/log"), Open::Create).await?);
@@ -56,7 +56,7 @@ async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
     }
 }
 
-/// A client that sends ten messages, and tells how many were answered.
+/// Sends ten messages and returns how many were acknowledged.
 async fn talk(rt: SimRt, to: std::net::SocketAddr) -> usize {
     let mut answered = 0;
     for n in 0..10_u8 {
@@ -76,7 +76,7 @@ async fn talk(rt: SimRt, to: std::net::SocketAddr) -> usize {
     answered
 }
 
-/// A run with a bit of everything; what it did in the end.
+/// Runs a mixed workload. Returns the trace hash, elapsed time, coverage and number of acknowledgements.
 fn busy_run(seed: u64, faults: FaultPlan) -> (u64, Duration, BTreeMap<&'static str, u64>, usize) {
     let sim = Sim::new(SimConfig { seed, faults });
     let (server, client) = (sim.node(N1), sim.node(N2));
@@ -118,7 +118,7 @@ fn same_seed_same_run() {
 }
 
 #[test]
-fn busy_runs_get_somewhere() {
+fn busy_runs_make_progress() {
     let answered: usize = (0..50).map(|seed| busy_run(seed, FaultPlan::none()).3).sum();
     assert!(answered > 300, "{answered} of 1000 answered; the rest met the crash");
 }
@@ -228,7 +228,7 @@ fn crash_comes_at_each_poll() {
     assert_eq!(run(Some(6)), (5, 6, true));
 }
 
-/// Does to the world, when dropped, all that a destructor could think of.
+/// Calls into the runtime from its destructor.
 struct Nuisance {
     rt: SimRt,
     dropped: Rc<Cell<u32>>,
@@ -248,7 +248,7 @@ impl Drop for Nuisance {
 }
 
 #[test]
-fn destructors_may_touch_the_world() {
+fn destructors_may_use_the_runtime() {
     type End = fn(Sim);
     let ends: [(&str, End); 4] = [
         ("crash", |sim| sim.crash(N1)),
@@ -282,7 +282,7 @@ fn destructors_may_touch_the_world() {
 }
 
 #[test]
-fn handles_of_a_former_life_are_dead() {
+fn handles_of_a_previous_incarnation_are_inert() {
     let sim = Sim::new(5);
     let node = sim.node(N1);
     let old = node.rt(C0);
@@ -341,7 +341,7 @@ fn wall_jumps_and_mono_does_not() {
 }
 
 #[test]
-fn paused_core_stands_still_alone() {
+fn pause_affects_only_one_core() {
     let sim = Sim::new(1);
     let node = sim.node(N1);
     let ticks = Rc::new(RefCell::new([0, 0]));
@@ -406,7 +406,7 @@ fn mailboxes_join_cores() {
 }
 
 #[test]
-fn block_on_a_dying_node_says_so() {
+fn block_on_reports_a_node_failure() {
     let sim = Sim::new(4);
     let stopped = sim.block_on(N1, |rt| async move { rt.halt("no more") }).expect_err("it dies");
     assert_eq!(stopped.to_string(), "seed 4: node 1 went down: no more");
@@ -417,7 +417,7 @@ fn block_on_a_dying_node_says_so() {
 }
 
 #[test]
-fn a_process_may_end_at_any_poll_and_its_machine_stays() {
+fn kill_at_poll_does_not_cut_the_power() {
     let sim = Sim::new(4);
     sim.kill_at_poll(N1, 1);
     let stopped = sim.block_on(N1, |rt| async move { rt.sleep(SECOND).await }).expect_err("it dies");

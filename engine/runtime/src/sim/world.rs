@@ -1,13 +1,10 @@
-//! The executor: one thread, virtual time, every choice from the seed.
+//! The simulator's executor: one thread, virtual time, and all choices derived from the seed.
 //!
-//! One step fires the timers that are due, takes any ready task (not the oldest: any) and polls it; each poll costs some
-//! hundred nanoseconds of virtual time. When nothing is ready, time jumps to the next timer.
+//! Each step fires the due timers and polls a randomly chosen runnable task. A poll costs a few hundred nanoseconds of virtual time. When no task is runnable, time jumps to the next timer.
 //!
-//! Rule of borrowing: no `RefCell` of the world is borrowed while a future, a waker's owner or an event is polled,
-//! called or dropped. Destructors come back here: they close files, cancel timers and may even spawn.
+//! No `RefCell` of the world may be borrowed while a future, waker or event is polled, called or dropped, because destructors re-enter it to close files, cancel timers or spawn tasks.
 //!
-//! A task belongs to one *life* of its node. Crash, exit and restart begin another one, and whatever still holds
-//! a handle from a former life (a destructor, a late event) finds itself ignored.
+//! A task belongs to one *incarnation* of its node. A crash or exit ends the incarnation, and a restart begins the next. Calls through a handle of an ended incarnation (from a destructor or a late event) are ignored.
 
 use super::{Stopped, dice::Dice, disk::Disk, net::Net};
 use crate::{CoreId, Nanos, NodeId};
@@ -25,13 +22,13 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-/// Polls without any progress of the predicate or of time beyond their own cost that count as a livelock.
+/// Number of steps in one run after which it is reported as a livelock.
 const POLLS_IN_ONE_RUN_MAX: u64 = 50_000_000;
 
 /// Payload of the panic by which `halt` leaves the poll.
 pub(super) struct Halting;
 
-/// What a simulation is made of. Everything is behind `&self`, since tasks hold it too.
+/// All state of a simulation. Uses interior mutability because tasks share it.
 pub(super) struct World {
     pub(super) seed: u64,
     pub(super) now: Cell<Nanos>,
@@ -46,7 +43,7 @@ pub(super) struct World {
     failure: RefCell<Option<Stopped>>,
 }
 
-/// When; a tie is broken by chance, then by the number of the timer.
+/// Ordering key of a timer: deadline, random tie-breaker, timer id.
 pub(super) type TimerKey = (Nanos, u32, u64);
 
 pub(super) enum Event {
@@ -56,12 +53,12 @@ pub(super) enum Event {
 
 /// One machine.
 pub(super) struct Node {
-    /// Counts starts. Tasks, handles and connections of another life are dead.
+    /// Number of starts. Tasks, handles and connections of earlier incarnations are invalid.
     pub(super) life: u64,
     pub(super) state: State,
-    /// Why the node halted, in its last life that did. Set within the poll, before the executor ends the life.
+    /// The halt message, until the next restart. Set during the poll, before the executor ends the incarnation.
     pub(super) halted: Option<String>,
-    /// Polls of this life.
+    /// Number of polls in this incarnation.
     pub(super) polls: u64,
     pub(super) crash_at_poll: Option<u64>,
     pub(super) kill_at_poll: Option<u64>,
@@ -73,20 +70,20 @@ pub(super) struct Node {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Up,
-    /// No power: nobody answers.
+    /// Powered off: the machine does not respond.
     Off,
-    /// The process is gone and the machine answers for it.
+    /// The process has exited; the OS still responds.
     Exited,
 }
 
 impl Node {
-    /// Up, and not on its way out.
+    /// Whether the node is up and not halting.
     pub(super) fn runs(&self) -> bool {
         self.state == State::Up && self.halted.is_none()
     }
 }
 
-/// The crooked clocks of a node.
+/// A node's clocks, with their drift and offset.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
     pub(super) booted_at: Nanos,
@@ -124,11 +121,11 @@ impl Wake for TaskWaker {
     }
 }
 
-/// How one step went.
+/// Result of one executor step.
 pub(super) enum Step {
     /// A task was polled.
     Ran,
-    /// Nothing is ready before this time; `None`: ever.
+    /// No task is runnable. Holds the next timer's deadline, if any.
     Idle(Option<Nanos>),
 }
 
@@ -149,7 +146,7 @@ impl World {
         }
     }
 
-    /// A number that nothing else in this world has.
+    /// Returns a new unique id.
     pub(super) fn id(&self) -> u64 {
         self.next_id.replace(self.next_id.get() + 1)
     }
@@ -169,7 +166,7 @@ impl World {
 
     // Time.
 
-    /// Has `event` happen `delay` from now.
+    /// Schedules `event` after `delay`.
     pub(super) fn after(&self, delay: Nanos, event: Event) -> TimerKey {
         let tie = self.dice.borrow_mut().bits() as u32;
         let key = (self.now.get().saturating_add(delay), tie, self.id());
@@ -208,12 +205,12 @@ impl World {
 
     // Tasks.
 
-    /// Whether that life of that node still runs.
+    /// Whether the given incarnation of the node is still running.
     pub(super) fn alive(&self, node: NodeId, life: u64) -> bool {
         self.nodes.borrow().get(&node).is_some_and(|node| node.life == life && node.runs())
     }
 
-    /// Starts a task; of a life that is over, it is dropped.
+    /// Spawns a task, or drops it if its incarnation has ended.
     pub(super) fn spawn(&self, (node, core, life): (NodeId, CoreId, u64), name: &'static str, future: Pin<Box<dyn Future<Output = ()>>>) {
         if !self.alive(node, life) {
             return;
@@ -230,7 +227,7 @@ impl World {
         self.tasks.borrow().values().map(name).collect()
     }
 
-    /// Runs until `stop` answers true (asked before each step) or time is `end`.
+    /// Runs until `stop`, called before each step, returns true or the time reaches `end`.
     pub(super) fn run(&self, end: Nanos, mut stop: impl FnMut() -> bool) -> Result<RunEnd, Stopped> {
         for _ in 0..POLLS_IN_ONE_RUN_MAX {
             if let Some(failure) = self.failure.borrow().clone() {
@@ -272,7 +269,7 @@ impl World {
         Some(ready.swap_remove(any))
     }
 
-    /// Polls a task, or crashes or kills its node in its stead. False if nothing happened: it is gone, or its core stands still.
+    /// Polls a task, or performs a scheduled crash or kill of its node instead. Returns false if the task no longer exists or its core is paused.
     fn poll(&self, id: u64) -> bool {
         let Some((node, core, life, name, waker)) =
             self.tasks.borrow().get(&id).map(|task| (task.node, task.core, task.life, task.name, task.waker.clone()))
@@ -340,7 +337,7 @@ impl World {
         self.nodes.borrow().get(&node).is_some_and(|node| node.kill_at_poll.is_some_and(|at| node.polls >= at))
     }
 
-    /// Until when the core stands still, if it does.
+    /// Returns the end of the core's pause, if it is paused.
     fn pause(&self, node: NodeId, core: CoreId) -> Option<Nanos> {
         let mut nodes = self.nodes.borrow_mut();
         let paused = &mut nodes.get_mut(&node)?.paused;
@@ -408,7 +405,7 @@ impl World {
         self.net.borrow_mut().node_is_back(self, id);
     }
 
-    /// The power goes.
+    /// Cuts the node's power.
     pub(super) fn power_off(&self, id: NodeId) {
         self.end_life(id, State::Off);
         self.net.borrow_mut().node_lost_power(id, &mut self.dice.borrow_mut());
@@ -418,7 +415,7 @@ impl World {
         self.dice.borrow_mut().count("crash");
     }
 
-    /// The process goes; the machine closes its sockets.
+    /// Ends the node's process; the OS closes its sockets.
     pub(super) fn exit(&self, id: NodeId, counted_as: &'static str) {
         self.dice.borrow_mut().count(counted_as);
         self.end_life(id, State::Exited);
@@ -449,7 +446,7 @@ impl World {
         }
     }
 
-    /// Notes that a node wants to stop; its handles are dead from here on. The executor ends the life after the poll.
+    /// Marks a node as halted, which invalidates its handles. The executor ends the incarnation after the poll.
     pub(super) fn halt(&self, id: NodeId, why: &str) {
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id)
             && node.runs()
@@ -465,7 +462,7 @@ impl World {
         }
     }
 
-    /// Drops all there is, outside of any borrow.
+    /// Drops all tasks and timers, outside any borrow.
     pub(super) fn clear(&self) {
         for node in self.nodes.borrow_mut().values_mut() {
             node.state = State::Off;
@@ -491,13 +488,13 @@ pub(super) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "(not a text)".to_owned())
 }
 
-/// A place where a result will be left for a future that waits.
+/// A one-shot result slot shared by an event and a future.
 pub(super) struct Slot<T> {
     result: Option<T>,
     waker: Option<Waker>,
 }
 
-/// Waits for a result that an event leaves.
+/// A future that resolves when an event fills its slot.
 pub(super) struct Later<T>(pub(super) std::rc::Rc<RefCell<Slot<T>>>);
 
 impl<T> Later<T> {
@@ -507,7 +504,7 @@ impl<T> Later<T> {
 }
 
 impl<T> Slot<T> {
-    /// Leaves the result. If nobody waits any more it is dropped, outside of the borrow.
+    /// Stores the result and wakes the waiter. Without a waiter the result is dropped with the slot, outside the borrow.
     pub(super) fn fill(slot: &RefCell<Self>, result: T) {
         let (old, waker) = {
             let mut slot = slot.borrow_mut();

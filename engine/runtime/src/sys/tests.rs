@@ -9,7 +9,7 @@ fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 }
 
 #[test]
-fn a_thread_runs_where_it_was_told_to() {
+fn run_on_sets_the_thread_affinity() {
     let allowed = allowed_cpus().expect("the allowed CPUs");
     let last = *allowed.last().expect("at least one CPU");
     let then = apart(|| {
@@ -23,7 +23,7 @@ fn a_thread_runs_where_it_was_told_to() {
 }
 
 #[test]
-fn a_thread_takes_memory_where_it_was_told_to() {
+fn prefer_node_sets_the_thread_memory_policy() {
     let policy = || fs::read_to_string("/proc/thread-self/numa_maps").unwrap_or_default();
     if policy().is_empty() {
         return; // A kernel without NUMA has no policies.

@@ -1,10 +1,10 @@
-//! A runtime whose connections may speak TLS. All else is as below it.
+//! A runtime wrapper that adds TLS to connections and delegates everything else.
 
 use super::{Stream, Tls};
 use crate::{CoreId, Listener, Nanos, Open, Result, Rt, Share, Space};
 use std::{future::Future, net::SocketAddr, path::Path, time::Duration};
 
-/// See the module. Without [`Tls`] its connections are in the clear.
+/// A runtime whose connections use TLS, or plaintext if no [`Tls`] is given.
 #[derive(Clone)]
 pub struct Secure<R> {
     below: R,
@@ -12,18 +12,18 @@ pub struct Secure<R> {
 }
 
 impl<R: Rt> Secure<R> {
-    /// What is dialled and accepted by it is what `tls` says.
+    /// Wraps a runtime, applying `tls` to outgoing and accepted connections.
     pub fn new(below: R, tls: Option<Tls>) -> Self {
         Self { below, tls }
     }
 
-    /// The runtime below.
+    /// Returns the wrapped runtime.
     pub fn below(&self) -> &R {
         &self.below
     }
 }
 
-/// A socket whose connections are still to be opened.
+/// A listener whose accepted connections have not done their TLS handshake yet.
 pub struct SecureListener<L> {
     below: L,
     tls: Option<Tls>,

@@ -1,12 +1,12 @@
-//! TLS (RFC 8446, RFC 5246), for clients and for nodes among each other, by `rustls`, which does no I/O of its own.
+//! TLS (RFC 8446, RFC 5246) for client and inter-node connections, using the sans-I/O `rustls`.
 //!
-//! A node has one certificate, which it shows to whoever connects, and to other nodes when it dials them. Whoever shows a certificate
-//! that the authority of the nodes has signed is a node of the cluster ([`Shown::Node`]); that authority signs nothing else, so
-//! names in certificates of nodes are not looked at: a node says who it is in its greeting. Clients may have an authority of their own: what it has signed says by
-//! its name who they are.
+//! A node presents the same certificate on accepted and outgoing connections. Any peer with a certificate signed by the node CA is a cluster node ([`TransportSecurity::Node`]). That CA signs nothing else, so names in node certificates are not checked; a node identifies itself in the peer handshake. Clients can have a separate CA and are then identified by their certificate's subject.
 //!
-//! In reading order: [`Tls`] what a node needs · [`name`] what a certificate calls its owner · [`stream`] a connection · [`door`] the runtime with such
-//! connections.
+//! In reading order:
+//! - [`Tls`]: a node's configuration
+//! - [`name`]: certificate subject names
+//! - [`stream`]: connections
+//! - [`runtime`]: the runtime wrapper
 
 #![expect(clippy::disallowed_methods, reason = "the files are read by the control thread")]
 
@@ -36,25 +36,25 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-/// Memory of a TLS connection beside that of any connection, in bytes: its session with both directions' keys, and what of a record has come.
+/// Additional memory of a TLS connection, in bytes: the session, keys for both directions and a partial record.
 pub const SESSION_BYTES: usize = 24 * 1024;
 
 /// The files of a node, all PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Its certificate, and those between it and its authority.
+    /// The node's certificate and any intermediates.
     pub cert: PathBuf,
-    /// The key of that.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// Authorities whose certificates make whoever shows them a node of the cluster. Without one nobody is.
+    /// CAs that sign node certificates. Without them, no peer is authenticated as a node.
     pub node_ca: Option<PathBuf>,
-    /// Authorities whose certificates say which client shows them. None of those of the nodes.
+    /// CAs that sign client certificates. Must not include a node CA.
     pub client_ca: Option<PathBuf>,
-    /// Whether connections in the clear are taken as well.
+    /// Whether plaintext connections are also accepted.
     pub optional: bool,
 }
 
-/// Why a node has no TLS.
+/// Error loading the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -63,31 +63,31 @@ pub enum TlsError {
     File {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Description of the problem.
         why: String,
     },
-    /// Certificate and key do not go together, say.
+    /// rustls rejected the configuration, e.g. because certificate and key do not match.
     #[error(transparent)]
     Setup(#[from] Error),
 }
 
-/// How a node speaks TLS: what its files say, or said when they were read last. Cheap to clone; all clones are read anew together.
+/// A node's reloadable TLS configuration. Cheap to clone; a reload affects all clones.
 #[derive(Clone)]
 pub struct Tls {
     files: Arc<TlsFiles>,
     now: Arc<RwLock<Arc<Sides>>>,
 }
 
-/// What was made of the files.
+/// The rustls configurations built from the files.
 struct Sides {
-    /// For whoever connects.
+    /// Configuration for accepted connections.
     server: Arc<ServerConfig>,
-    /// For nodes that are dialled.
+    /// Configuration for outgoing connections to other nodes.
     client: Option<Arc<ClientConfig>>,
-    /// Tell which authority has signed.
+    /// Verifiers that determine which CA signed a certificate.
     nodes: Option<Arc<dyn ClientCertVerifier>>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
-    /// What was in the files.
+    /// File contents, for detecting changes.
     texts: Vec<Text>,
 }
 
@@ -100,7 +100,7 @@ struct Text {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Keys are nobody's business.
+        // Never print keys.
         f.debug_tuple("Tls").field(&self.files).finish()
     }
 }
@@ -112,7 +112,7 @@ impl Tls {
         Ok(Self { files: Arc::new(files.clone()), now: Arc::new(RwLock::new(Arc::new(sides))) })
     }
 
-    /// Reads the files again: connections from now on go by what is in them. Returns whether that is anything new. After an error all is as it was.
+    /// Reloads the files for new connections and returns whether they changed. On error the previous configuration stays in effect.
     pub fn read_again(&self) -> Result<bool, TlsError> {
         let texts = Text::all(&self.files)?;
         if texts == self.sides().texts {
@@ -127,19 +127,19 @@ impl Tls {
         Arc::clone(&self.now.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// For who accepts connections without this crate's runtime.
+    /// Returns the server configuration, for listeners that do not use this runtime.
     #[must_use]
     pub fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.sides().server)
     }
 
-    /// Whether connections in the clear are taken as well.
+    /// Whether plaintext connections are also accepted.
     #[must_use]
     pub fn is_optional(&self) -> bool {
         self.files.optional
     }
 
-    /// What somebody who has connected has shown of itself with these certificates, and the name of a client among them (RFC 2253).
+    /// Classifies a peer by its certificate chain. For a client, also returns its distinguished name (RFC 2253).
     #[must_use]
     pub fn shown(&self, chain: Option<&[CertificateDer<'_>]>) -> (Shown, Option<String>) {
         let Some((cert, between)) = chain.and_then(<[_]>::split_first) else { return (Shown::Encrypted, None) };
@@ -152,7 +152,7 @@ impl Tls {
         } else if has_signed(&sides.clients) {
             (Shown::Encrypted, name::of(cert))
         } else {
-            // It was good when it was shown, and is no more.
+            // The certificate was valid during the handshake but no longer is.
             (Shown::Encrypted, None)
         }
     }
@@ -219,13 +219,13 @@ impl Text {
         }
     }
 
-    /// The certificates in it, one at the least.
+    /// Parses the file's certificates. Fails if there are none.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let some = CertificateDer::pem_slice_iter(&self.pem).collect::<Result<Vec<_>, _>>().map_err(|e| self.unreadable(e))?;
         if some.is_empty() { Err(self.bad("there is no certificate in it")) } else { Ok(some) }
     }
 
-    /// The same as authorities.
+    /// Parses the file's certificates as trust anchors.
     fn roots(&self) -> Result<RootCertStore, TlsError> {
         let mut roots = RootCertStore::empty();
         for root in self.certificates()? {
@@ -235,7 +235,7 @@ impl Text {
     }
 }
 
-/// Takes every certificate that the authority of the nodes has signed, whatever name is in it.
+/// Verifier that accepts any certificate signed by the node CA, regardless of its name.
 #[derive(Debug)]
 struct Nodes {
     roots: Arc<RootCertStore>,

@@ -1,4 +1,4 @@
-//! What a certificate calls its owner.
+//! Formats the subject of a certificate as a distinguished name.
 
 use rustls::pki_types::CertificateDer;
 use std::fmt::Write;
@@ -20,8 +20,7 @@ static NAMED: [(Oid<'static>, &str); 9] = [
     (oid!(0.9.2342.19200300.100.1.1), "UID"),
 ];
 
-/// The distinguished name of whom a certificate was made for, as RFC 2253 writes it, and as Java does (`X500Principal.getName()`), so that rules for principals of
-/// Kafka go by the same names. Nothing if there is no name in it.
+/// Returns the certificate's subject in RFC 2253 format, or `None` if it is empty. Matches Java's `X500Principal.getName()`, so Kafka's principal mapping rules see the same names.
 pub(super) fn of(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
     let mut parts: Vec<String> = Vec::new();
@@ -29,7 +28,7 @@ pub(super) fn of(cert: &CertificateDer<'_>) -> Option<String> {
         let some: Vec<String> = part.iter().map(attribute).collect();
         parts.push(some.join("+"));
     }
-    // The last part of the certificate's is the first that is written.
+    // RFC 2253 lists the components in reverse order.
     parts.reverse();
     Some(parts.join(",")).filter(|name| !name.is_empty())
 }
@@ -50,7 +49,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     }
 }
 
-/// What comes before a value in DER.
+/// Encodes a DER tag and length.
 fn header(len: usize, tag: u32) -> Vec<u8> {
     let mut out = vec![tag as u8];
     match len {
@@ -101,9 +100,9 @@ mod tests {
         assert_eq!(name(&[]), None);
     }
 
-    /// What has no name in RFC 2253 is written by its number, and its value as bytes.
+    /// Attributes without an RFC 2253 keyword are written as an OID and a hex value.
     #[test]
-    fn what_has_no_name_is_written_as_it_is() {
+    fn unknown_attributes_are_written_as_oid_and_hex() {
         let title = DnType::CustomDnType(vec![2, 5, 4, 12]);
         assert_eq!(name(&[(DnType::CommonName, "a"), (title.clone(), "Dr")]).as_deref(), Some("2.5.4.12=#0c024472,CN=a"));
         let long = "x".repeat(200);

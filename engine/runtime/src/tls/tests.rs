@@ -8,7 +8,7 @@ use futures_lite::future::zip;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};
 
-/// An authority, and nodes that it has signed.
+/// A test CA.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -18,7 +18,7 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("signed by itself"))
     }
 
-    /// Files of a node that this authority has signed, and that knows nodes by `nodes`.
+    /// Writes the files of a node that is signed by this CA and trusts `nodes` as its node CA.
     fn node(&self, dir: &Path, name: &str, nodes: Option<&Self>, optional: bool) -> TlsFiles {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(["localhost".to_owned()]).expect("a name");
@@ -43,7 +43,7 @@ fn loopback() -> SocketAddr {
 }
 
 #[test]
-fn nodes_know_each_other_and_megabytes_go_both_ways() {
+fn nodes_authenticate_each_other_and_exchange_data() {
     const BYTES: usize = 8 * 1024 * 1024;
     run(1, |rt: RingRt, dir| async move {
         let authority = Authority::new();
@@ -83,12 +83,12 @@ fn nodes_know_each_other_and_megabytes_go_both_ways() {
 }
 
 #[test]
-fn whoever_another_authority_has_signed_is_no_node() {
+fn untrusted_and_plaintext_peers_are_rejected() {
     run(1, |rt: RingRt, dir| async move {
         let (ours, theirs) = (Authority::new(), Authority::new());
         let node = secure(&rt, &ours.node(&dir, "ours", Some(&ours), false));
         let listener = node.listen(loopback()).await.expect("listen");
-        // It would take us for a node, but shows what we do not know; then it does not know us; then it speaks no TLS.
+        // Three peers: one with an untrusted certificate, one that does not trust ours, and one without TLS.
         let strange = secure(&rt, &theirs.node(&dir, "theirs", Some(&ours), false));
         let wary = secure(&rt, &ours.node(&dir, "wary", Some(&theirs), false));
         let clear = Secure::new(rt.clone(), None);
@@ -98,7 +98,7 @@ fn whoever_another_authority_has_signed_is_no_node() {
                 let Ok(conn) = dialling.dial(at).await else { return };
                 let (mut read, mut write) = conn.split();
                 let mut buf = BytesMut::with_capacity(100);
-                // Whether it is told by an alert or by an end is the other side's affair.
+                // The rejection may arrive as an alert or as EOF.
                 let _ = write.send(&[Bytes::from_static(b"\0\0\0\x0ahello")]).await;
                 let _ = read.recv(&mut buf).await;
             })
@@ -108,7 +108,7 @@ fn whoever_another_authority_has_signed_is_no_node() {
     });
 }
 
-/// The certificate of a client says who it is, and makes no node of it; what an authority has signed that is not known here, is not taken.
+/// A client certificate identifies the client but does not make it a node. Certificates from unknown CAs are rejected.
 #[test]
 fn clients_are_known_by_their_names() {
     run(1, |rt: RingRt, dir| async move {
@@ -131,7 +131,7 @@ fn clients_are_known_by_their_names() {
     });
 }
 
-/// What is renewed is shown from then on, and what is wrong changes nothing.
+/// A reload applies a renewed certificate. Invalid files leave the configuration unchanged.
 #[test]
 fn files_are_read_again() {
     run(1, |_: RingRt, dir| async move {
@@ -155,7 +155,7 @@ fn files_are_read_again() {
 }
 
 #[test]
-fn where_tls_is_optional_both_are_taken() {
+fn optional_tls_accepts_plaintext_and_tls() {
     run(1, |rt: RingRt, dir| async move {
         let authority = Authority::new();
         let node = secure(&rt, &authority.node(&dir, "node", Some(&authority), true));
@@ -193,7 +193,7 @@ fn where_tls_is_optional_both_are_taken() {
 }
 
 #[test]
-fn files_that_are_wrong_are_named() {
+fn errors_name_the_invalid_file() {
     run(1, |_: RingRt, dir| async move {
         let authority = Authority::new();
         let good = authority.node(&dir, "good", Some(&authority), false);

@@ -1,7 +1,7 @@
 use super::*;
 use std::iter;
 
-/// A machine that hwloc makes up, of which all CPUs may be used.
+/// Builds a synthetic hwloc topology with all CPUs allowed.
 #[cfg(feature = "numa")]
 pub(crate) fn synthetic(description: &str) -> Topology {
     let built = hwlocality::Topology::builder().from_synthetic(description).expect("a description that hwloc knows").build();
@@ -10,12 +10,12 @@ pub(crate) fn synthetic(description: &str) -> Topology {
     Topology::new(found, &all, all.len())
 }
 
-/// The same of which only `allowed` may be used, for `granted` CPUs' worth of time.
+/// Restricts a topology to the `allowed` CPUs and a quota of `granted` CPUs.
 pub(crate) fn within(topology: &Topology, allowed: &[usize], granted: usize) -> Topology {
     Topology::new(topology.cpus.clone(), allowed, granted)
 }
 
-/// A machine in a few words: (CPU, core, node).
+/// Builds a topology from (CPU, core, node) tuples.
 pub(crate) fn machine(cpus: &[(usize, usize, usize)]) -> Topology {
     let found: Vec<Cpu> = cpus.iter().map(|&(id, core, node)| Cpu { id, core, node: Some(node) }).collect();
     let all: Vec<usize> = found.iter().map(|cpu| cpu.id).collect();
@@ -74,7 +74,7 @@ fn a_sys_of_two_nodes_is_read() {
 }
 
 #[test]
-fn a_silent_sys_leaves_each_cpu_a_core() {
+fn each_cpu_is_a_core_without_sysfs() {
     let topology = Topology::new(from_sys(Path::new("/nowhere"), &[3, 5]), &[3, 5], 2);
     assert_eq!((topology.cpus().len(), topology.physical_cores(), topology.nodes()), (2, 2, vec![]));
     let nothing = Topology::new(Vec::new(), &[], 0);

@@ -66,14 +66,14 @@ fn a_disk_and_its_partition_are_read_from_sys() {
 }
 
 #[test]
-fn room_is_judged() {
+fn free_space_is_classified() {
     let judge = |free| disk::room(Ok(Space { free, total: 1 << 40 })).status;
     assert_eq!((judge(1 << 20), judge(1 << 30), judge(1 << 39)), (Status::Fail, Status::Warn, Status::Ok));
     assert_eq!(disk::room(Err(io::Error::from_raw_os_error(libc::EACCES))).status, Status::Warn);
 }
 
 #[test]
-fn a_refusal_says_how_to_mend_it() {
+fn io_failure_advice_matches_the_error() {
     let refused = |doing, errno| {
         let checks = disk::syncs(Err(Refused { doing, error: io::Error::from_raw_os_error(errno) }), Path::new("/srv"));
         assert_eq!((checks.len(), checks[0].status), (1, Status::Fail));

@@ -1,4 +1,4 @@
-//! What is left of a disk when the power goes, when the process goes, and when a sync fails.
+//! Disk state after a power failure, a process exit or a failed sync.
 
 use super::{Change, Dirty, Disk, FileNode, Ino, Inode, NameChange, ROOT, SECTOR, pieces};
 use crate::sim::dice::Dice;
@@ -8,15 +8,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How one un-synced write fares. Mostly whole or not at all: independent coins alone would hardly ever
-/// keep all thirty pieces of a write.
+/// Outcome of an unsynced write in a crash. Often all or nothing, because independent choices per sector would almost never keep a whole write.
 #[derive(Clone, Copy)]
 enum Fate {
     Kept,
     Dropped,
     /// The pieces before this one are kept.
     Prefix(u64),
-    /// Each piece for itself is kept with this probability, dropped or, one in sixteen, torn.
+    /// Each sector is torn with probability 1/16, and otherwise kept with this probability.
     Mixed(f64),
 }
 
@@ -34,13 +33,13 @@ impl Fate {
 }
 
 impl Disk {
-    /// The power goes: un-synced changes are kept, lost or torn, piece by piece; then the plan's rot.
+    /// Simulates a power failure: unsynced changes are kept, lost or torn per sector, then the plan's corruption is injected.
     pub(in crate::sim) fn crash(&mut self, dice: &mut Dice) {
         self.mount_anew(dice);
         self.rot(dice);
     }
 
-    /// What is left is what a power cut leaves, and it can be written again.
+    /// Resolves unsynced changes as in a power failure and makes the disk writable again.
     fn mount_anew(&mut self, dice: &mut Dice) {
         self.read_only = false;
         for write in mem::take(&mut self.unfinished).into_values() {
@@ -68,8 +67,7 @@ impl Disk {
         self.forget_unreachable();
     }
 
-    /// The process goes and the machine stays: what was written is there, and still not synced. A file system that
-    /// takes no changes any more is mounted anew.
+    /// Simulates a process exit: written data stays visible and unsynced. A read-only file system is remounted.
     pub(in crate::sim) fn exit(&mut self, dice: &mut Dice) {
         if self.read_only {
             return self.mount_anew(dice);
@@ -91,7 +89,7 @@ impl Disk {
         }
     }
 
-    /// A failed sync: what it should have covered is half of the time lost, else as after a power cut.
+    /// Simulates a failed sync: the covered changes are lost half of the time, and otherwise treated as in a power failure.
     pub(super) fn drop_dirty(&mut self, ino: Ino, mark: u64, dice: &mut Dice) -> io::Result<()> {
         let file = self.file_mut(ino)?;
         let (doomed, later) = mem::take(&mut file.dirty).into_iter().partition(|dirty| dirty.seq < mark);
@@ -166,7 +164,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Puts other contents in the place of all files, synced: a wiped or an exchanged disk, or an old image.
+    /// Replaces all files with the given synced contents, to simulate a wiped disk, a swapped disk or an old image.
     pub(in crate::sim) fn restore(&mut self, files: &BTreeMap<PathBuf, super::image::Image>, dice: &mut Dice) {
         let (quota, slowness) = (self.quota, self.slowness);
         *self = Self { quota: None, slowness, ..Self::new() };
@@ -187,12 +185,12 @@ impl Disk {
     }
 }
 
-/// Whether the change is still un-synced; otherwise it lasts already.
+/// Whether the change is still unsynced.
 fn pending(changes: &[NameChange], seq: u64) -> bool {
     changes.iter().any(|change| change.seq == seq)
 }
 
-/// Decides over un-synced changes of a file and leaves the outcome in its stable image.
+/// Decides which unsynced changes of a file survive and applies them to its stable image.
 fn settle(file: &mut FileNode, mut dirty: Vec<Dirty>, dice: &mut Dice) {
     dice.shuffle(&mut dirty);
     for one in dirty {

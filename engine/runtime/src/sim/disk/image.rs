@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
-/// Invariant, between operations: no page lies wholly behind `len`, and bytes behind `len` are zeros.
+/// Sparse file contents. Between operations, no page lies entirely past `len`, and bytes past `len` are zero.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     len: u64,
@@ -50,7 +50,7 @@ impl Image {
         self.len = self.len.max(position + data.len() as u64);
     }
 
-    /// Writes without growing: bytes behind the end wait for [`Image::set_len`] or [`Image::clip`].
+    /// Writes without extending the file. Bytes past the end stay pending until [`Image::set_len`] or [`Image::clip`].
     pub(crate) fn put(&mut self, position: u64, data: &Bytes) {
         for number in pages_of(position, data.len()) {
             let (in_data, in_page, n) = overlap(number, position, data.len());
@@ -68,12 +68,12 @@ impl Image {
         }
     }
 
-    /// Sets the length, keeping bytes that lie behind it for now.
+    /// Sets the length without discarding bytes past it.
     pub(crate) fn set_len(&mut self, len: u64) {
         self.len = len;
     }
 
-    /// Forgets what lies behind the end.
+    /// Discards bytes past the end.
     pub(crate) fn clip(&mut self) {
         let block = BLOCK_BYTES as u64;
         drop(self.pages.split_off(&self.len.div_ceil(block)));

@@ -1,19 +1,14 @@
-//! The simulated disk of one node: a model without time, which `file` drives through the executor.
+//! The simulated disk of one node: a model without time, driven by `file` through the executor.
 //!
-//! Every file is an inode with two images. `visible` is what the running node reads; `stable` is what a power cut
-//! surely leaves; `dirty` lists the changes between them in the order in which they completed, so that always
-//! `visible` = `stable` + `dirty`. A sync moves into `stable` what had completed before it was called.
-//! Directories likewise: entries are `visible` and `stable`, and `names` lists the entry changes between them.
+//! Each file is an inode with two images. The running node reads `visible`; `stable` is guaranteed to survive a power failure. `dirty` lists the changes between them in completion order, so `visible` = `stable` + `dirty`. A sync applies to `stable` the changes that completed before it was called. Directories also have `visible` and `stable` entries, and `names` lists the changes between them.
 //!
-//! A power cut ([`crash`]) decides each 512-byte piece of each dirty or unfinished write on its own (kept, dropped,
-//! torn), each change of length, and each change of an entry. Entries are POSIX's, stricter than ext4's journal: a file
-//! whose directory was never synced may be gone though its bytes were synced, a directory made by
-//! `create_dir_all` lasts only once its *parent* was synced, and a renamed file may bear the old name, the new one or both.
-//! It bears neither only if the old one was not synced. A name that was replaced by a rename is never left empty.
+//! A power failure ([`crash`]) keeps, drops or tears each 512-byte sector of each dirty or in-flight write, and keeps or drops each length and directory change. Directories give only POSIX guarantees, which are weaker than those of ext4's journal:
+//! - A synced file may be lost if its directory was not synced.
+//! - A directory made by `create_dir_all` is durable only after its *parent* is synced.
+//! - A renamed file may have the old name, the new name or both. It has neither only if the old name was not synced.
+//! - A name replaced by a rename never disappears.
 //!
-//! A sync of a directory that fails takes one of two courses, those of ext4, XFS and Btrfs (Rebello et al., Can Applications
-//! Recover from fsync Failures?, ATC 2020): the changes stay and a later sync covers them, or the journal of the file system is
-//! given up. Then nothing can be changed any more, and whoever starts again finds it mounted anew, as after a power cut.
+//! A failed directory sync has one of two outcomes, as in ext4, XFS and Btrfs (Rebello et al., Can Applications Recover from fsync Failures?, ATC 2020). Either the changes remain and a later sync covers them, or the file system aborts its journal and becomes read-only. In that case a restart remounts it, as after a power failure.
 
 mod crash;
 pub(super) mod image;
@@ -36,10 +31,10 @@ use std::{
 /// The number of an inode. Never reused.
 pub(super) type Ino = u64;
 
-/// What a real disk writes as a whole or, torn, in part.
+/// Sector size in bytes: the unit that a crash keeps, drops or tears.
 pub(super) const SECTOR: u64 = 512;
 
-/// What `space` reports in all when there is no quota.
+/// Total size that `space` reports without a quota.
 const UNLIMITED: u64 = 1 << 40;
 
 /// The root directory.
@@ -52,20 +47,20 @@ pub(super) struct Disk {
     next_ino: Ino,
     /// Changes of entries that no `sync_dir` has covered, in order.
     names: Vec<NameChange>,
-    /// Orders dirty changes and name changes: a sync covers what is numbered below its beginning.
+    /// Next sequence number for data and name changes. A sync covers the changes numbered before it began.
     next_seq: u64,
     /// Writes submitted and not yet completed.
     unfinished: BTreeMap<u64, Unfinished>,
-    /// Sectors that answer EIO until they are written.
+    /// Sectors that return EIO until they are rewritten.
     bad: BTreeSet<(Ino, u64)>,
-    /// Faults that the test asked for, with a piece of the path they are meant for.
+    /// Pending injected faults, each with the path substring that it applies to.
     wanted: Vec<(String, DiskFault)>,
     quota: Option<u64>,
-    /// The file system has given its journal up: it can be read, and not changed until it is mounted anew.
+    /// Whether the file system has aborted its journal and is read-only until remounted.
     read_only: bool,
     /// Multiplies every latency.
     pub(super) slowness: u64,
-    /// Bytes that reads have answered with.
+    /// Total bytes returned by reads.
     pub(super) read_bytes: u64,
 }
 
@@ -86,12 +81,12 @@ struct FileNode {
     visible: Image,
     stable: Image,
     dirty: Vec<Dirty>,
-    /// Synced writes by which `stable` grew, and which did not make its new length last.
+    /// Synced writes that extended `stable` without making the new length durable.
     growths: Vec<Growth>,
     handles: u32,
 }
 
-/// A length that a power cut may take back.
+/// A file extension that a power failure may undo.
 #[derive(Clone, Copy, Debug)]
 struct Growth {
     seq: u64,
@@ -118,7 +113,7 @@ struct Unfinished {
     data: Bytes,
 }
 
-/// An entry that now leads to `to`, or to nothing.
+/// A change of a directory entry: it now points to `to`, or is removed.
 #[derive(Clone, Debug)]
 struct NameChange {
     seq: u64,
@@ -127,7 +122,7 @@ struct NameChange {
     to: Option<Ino>,
     /// The second half of a rename: happens only if the change of this number (the new name) does.
     only_after: Option<u64>,
-    /// Given up ([`DiskFault::NamesGivenUp`]): no later sync covers it.
+    /// Dropped by [`DiskFault::DirChangesDropped`]: no later sync covers it.
     dropped: bool,
 }
 
@@ -141,7 +136,7 @@ impl Change {
 }
 
 impl FileNode {
-    /// Makes `visible` what it should be after `stable` or `dirty` changed.
+    /// Recomputes `visible` after `stable` or `dirty` changed.
     fn rebuild_visible(&mut self) {
         self.visible = self.stable.clone();
         for dirty in &self.dirty {
@@ -179,7 +174,7 @@ impl Disk {
         }
     }
 
-    /// The number that separates what is complete now from what completes later.
+    /// Returns the sequence number that separates completed changes from later ones.
     pub(super) fn mark(&self) -> u64 {
         self.next_seq
     }
@@ -209,7 +204,7 @@ impl Disk {
         self.file(ino).map(|file| file.visible.len())
     }
 
-    /// What a read answers that completes now.
+    /// Completes a read and returns its data.
     pub(super) fn read(&mut self, path: &Path, ino: Ino, position: u64, len: usize, dice: &mut Dice) -> io::Result<Vec<u8>> {
         let mut out = self.file(ino)?.visible.read(position, len);
         self.read_bytes += out.len() as u64;
@@ -227,26 +222,26 @@ impl Disk {
             dice.count("read_of_bad_sector");
             return Err(eio());
         }
-        // A write under way shows in any mixture.
+        // Any subset of the sectors of an in-flight write may be visible.
         for write in self.unfinished.values().filter(|write| write.ino == ino) {
             overlay_some(&mut out, position, write, dice);
         }
         Ok(out)
     }
 
-    /// A write is on its way: from now on a crash may leave pieces of it.
+    /// Starts a write. From now on a crash may persist parts of it.
     pub(super) fn begin_write(&mut self, ino: Ino, position: u64, data: Bytes) -> u64 {
         let id = self.seq();
         self.unfinished.insert(id, Unfinished { ino, position, data });
         id
     }
 
-    /// The caller of a write is gone: it may or may not happen.
+    /// Discards an in-flight write whose future was dropped.
     pub(super) fn cancel_write(&mut self, id: u64) {
         self.unfinished.remove(&id);
     }
 
-    /// The write ends, well or not.
+    /// Completes a write, possibly with a fault.
     pub(super) fn finish_write(&mut self, path: &Path, id: u64, dice: &mut Dice) -> io::Result<()> {
         let Some(Unfinished { ino, mut position, data }) = self.unfinished.remove(&id) else {
             return Err(io::ErrorKind::NotFound.into());
@@ -302,7 +297,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Cuts or extends what the node sees.
+    /// Truncates or extends the visible image.
     pub(super) fn truncate(&mut self, ino: Ino, len: u64) -> io::Result<()> {
         self.refuse_if_read_only()?;
         let seq = self.seq();
@@ -325,7 +320,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Ends a write that was to be synced, and began before `mark`. As on ext4 before Linux 6.7, a length that it gave the file does not last yet.
+    /// Completes a synced write that began before `mark`. As on ext4 before Linux 6.7, a new file length is not yet durable.
     pub(super) fn sync_write(&mut self, path: &Path, ino: Ino, mark: u64, dice: &mut Dice) -> io::Result<()> {
         let (from, growths) = (self.file(ino)?.stable.len(), self.file(ino)?.growths.clone());
         self.sync(path, ino, mark, dice)?;
@@ -342,7 +337,7 @@ impl Disk {
         if self.read_only { Err(io::Error::from_raw_os_error(libc::EROFS)) } else { Ok(()) }
     }
 
-    /// How much longer than usual an operation takes, if the test or the plan wants that.
+    /// Returns the extra latency of an operation due to an injected or planned stall.
     pub(super) fn stall(&mut self, path: &Path, op: DiskOp, dice: &mut Dice) -> Duration {
         if let Some(DiskFault::Stall(by)) = self.take_wanted(path, op, |fault| matches!(fault, DiskFault::Stall(_))) {
             dice.count("disk_stall");
@@ -354,7 +349,7 @@ impl Disk {
         Duration::ZERO
     }
 
-    /// Has the next fitting operation on a path that contains `piece` meet `fault`.
+    /// Injects `fault` into the next matching operation on a path that contains `piece`.
     pub(super) fn want(&mut self, piece: &str, fault: DiskFault) {
         self.wanted.push((piece.to_owned(), fault));
     }
@@ -410,19 +405,19 @@ impl Disk {
         }
     }
 
-    /// What a power cut surely leaves of a file, found by its visible name.
+    /// Returns the durable contents of a file, looked up by its visible name.
     pub(super) fn stable_image(&self, path: &Path) -> io::Result<&Image> {
         let ino = self.resolve(path)?;
         self.file(ino).map(|file| &file.stable)
     }
 
-    /// What the node sees of a file.
+    /// Returns the contents of a file as the node sees them.
     pub(super) fn visible_image(&self, path: &Path) -> io::Result<&Image> {
         let ino = self.resolve(path)?;
         self.file(ino).map(|file| &file.visible)
     }
 
-    /// Changes a stable and visible byte of a file behind everybody's back.
+    /// Silently corrupts one byte in the stable and visible images.
     pub(super) fn flip(&mut self, path: &Path, position: u64, mask: u8) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.flip_inode(ino, position, mask)
@@ -437,7 +432,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the sector at `position` answer EIO until it is written.
+    /// Makes the sector at `position` return EIO until it is rewritten.
     pub(super) fn spoil(&mut self, path: &Path, position: u64) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.bad.insert((ino, position / SECTOR));
@@ -475,10 +470,10 @@ fn pieces(position: u64, data: &Bytes) -> impl Iterator<Item = (u64, Bytes)> {
     (0..data.len()).step_by(sector).map(move |at| (position + at as u64, data.slice(at..data.len().min(at + sector))))
 }
 
-/// Copies any of the sectors of an unfinished write into what a read answers.
+/// Copies random sectors of an in-flight write into a read's result.
 fn overlay_some(out: &mut [u8], position: u64, write: &Unfinished, dice: &mut Dice) {
     let out_end = position + out.len() as u64;
-    // Nothing, all or each by a coin.
+    // No sector, all sectors, or each with probability 1/2.
     let p = [0.0, 1.0, 0.5][dice.index(3)];
     for (at, piece) in pieces(write.position, &write.data) {
         if at >= position && at + piece.len() as u64 <= out_end && dice.chance(p) {

@@ -52,7 +52,7 @@ impl Disk {
         }
     }
 
-    /// Changes an entry; nothing but a sync of its directory makes that last.
+    /// Changes a directory entry. The change is durable only after the directory is synced.
     fn change(&mut self, dir: Ino, name: &str, to: Option<Ino>, only_after: Option<u64>) -> io::Result<u64> {
         self.refuse_if_read_only()?;
         let seq = self.seq();
@@ -94,7 +94,7 @@ impl Disk {
         Err(io::ErrorKind::StorageFull.into())
     }
 
-    /// Renames a file over whatever file bears the new name. As POSIX has it, two names of one file stay both.
+    /// Renames a file, replacing any target. As in POSIX, does nothing if both names link to the same file.
     pub(in crate::sim) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let (from_dir, from_name) = self.entry(from)?;
         let (to_dir, to_name) = self.entry(to)?;
@@ -118,7 +118,7 @@ impl Disk {
         self.change(dir, name, None, None).map(drop)
     }
 
-    /// Under how many names a file is seen.
+    /// Returns a file's visible link count.
     pub(in crate::sim) fn links(&self, path: &Path) -> io::Result<u64> {
         let (dir, name) = self.entry(path)?;
         let ino = *self.dir(dir)?.visible.get(name).ok_or(io::ErrorKind::NotFound)?;
@@ -181,8 +181,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the chosen changes last, and with the removal of an old name the new one. What was given up
-    /// is not covered, but goes once a later change of the same name lasts.
+    /// Makes the chosen changes durable. Persisting the removal half of a rename also persists the new name. Dropped changes are skipped, and discarded once a later change of the same name is durable.
     fn stabilise_names(&mut self, chosen: impl Fn(&NameChange) -> bool) {
         let chosen: Vec<bool> = self.names.iter().map(|change| chosen(change) && !change.dropped).collect();
         let links: Vec<u64> = self.names.iter().zip(&chosen).filter(|(_, yes)| **yes).filter_map(|(change, _)| change.only_after).collect();
@@ -214,7 +213,7 @@ impl Disk {
         });
     }
 
-    /// Writes one change of an entry into what a crash leaves.
+    /// Applies a directory change to the stable entries.
     pub(super) fn apply_stable(&mut self, change: &NameChange) {
         // The directory itself may be gone: removed, and its own change lost or kept before.
         if let Ok(dir) = self.dir_mut(change.dir) {
@@ -236,7 +235,7 @@ impl Disk {
     }
 }
 
-/// The names of a path. Paths of the simulator need not begin with a slash; they never go up.
+/// Splits a path into components. The leading slash is optional; `..` is rejected.
 fn parts(path: &Path) -> io::Result<Vec<&str>> {
     let mut parts = Vec::new();
     for component in path.components() {

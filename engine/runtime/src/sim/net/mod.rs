@@ -1,13 +1,8 @@
 //! The simulated network: addresses, links and byte streams, without futures (those are in `conn`).
 //!
-//! Node N has the address 10.x.y.z made of the bits of its id (node 1: 10.0.0.1) and reaches itself as 127.0.0.1
-//! too. A connection has two ends. What an end sends lies on its `wire`, cut into pieces of seeded sizes that
-//! arrive in order after seeded delays, then in the `inbox` of the other end until it is read. Wire and inbox together hold at
-//! most `window` bytes: who never reads stalls who sends.
+//! Node N has the address 10.x.y.z formed from its id (node 1: 10.0.0.1) and also reaches itself at 127.0.0.1. Sent data is queued on the sending end's `wire` in chunks of random size. The chunks arrive in order, after random delays, in the other end's `inbox`. Wire and inbox together hold at most `window` bytes, so a receiver that does not read blocks the sender.
 //!
-//! A link is directed. While it is cut or clogged nothing arrives over it, and nothing is lost: TCP sends it again. A
-//! stream that cannot deliver for 15 minutes breaks with `TimedOut`. A node without power answers nothing, so its
-//! peers' connections stay half-open until they send to it after it is back, and get a reset.
+//! Links are directed. A cut or clogged link delivers nothing but loses nothing, because TCP retransmits. A stream that cannot deliver for 15 minutes fails with `TimedOut`. A powered-off node does not respond, so its peers' connections stay half-open until they send to it after its restart and get a reset.
 
 mod stream;
 
@@ -29,7 +24,7 @@ use std::{
 /// After this long without an arrival a stream breaks (Linux: `tcp_retries2`, about 924 s).
 const RETRANSMIT_NS: Nanos = 900_000_000_000;
 
-/// Connections that wait to be accepted; further ones are not answered.
+/// Maximum accept backlog. Further SYNs are dropped.
 const BACKLOG_MAX: usize = 128;
 
 /// All streams, listeners and links.
@@ -95,15 +90,15 @@ struct Link {
     slowness: u64,
 }
 
-/// What became of a request to connect, at the moment when it would arrive.
+/// Outcome of a connection attempt when its SYN is due to arrive.
 pub(super) enum Syn {
-    /// Nobody answers.
+    /// No response.
     Lost,
     Refused,
     Connected(u64),
 }
 
-/// What `recv` and `send` find.
+/// Result of `recv` or `send`.
 pub(super) enum Io {
     Done(usize),
     Wait,
@@ -158,7 +153,7 @@ impl End {
 }
 
 impl Net {
-    /// The node that an address means to somebody on `from`.
+    /// Resolves an address to a node, as seen from `from`.
     pub(super) fn node_at(from: NodeId, ip: IpAddr) -> Option<NodeId> {
         match ip {
             IpAddr::V4(ip) if ip.is_loopback() => Some(from),
@@ -225,7 +220,7 @@ impl Net {
             ours && (listener.addr.ip().is_unspecified() || listener.addr.ip() == to.ip())
         };
         let mut listening: Vec<&mut ListenState> = self.listeners.values_mut().filter(fits).collect();
-        // The kernel prefers whoever asked for just this address.
+        // The kernel prefers listeners bound to the exact address.
         if listening.iter().any(|listener| !listener.addr.ip().is_unspecified()) {
             listening.retain(|listener| !listener.addr.ip().is_unspecified());
         }
@@ -277,7 +272,7 @@ impl Net {
         world.call_after(ns, move |world| world.net.borrow_mut().resume(world, from, to));
     }
 
-    /// Ends a cut, a clog and slowness: what waited goes on.
+    /// Restores a cut, clogged or slow link and resumes delivery.
     pub(super) fn heal(&mut self, world: &World, from: NodeId, to: NodeId) {
         self.links.remove(&(from, to));
         self.resume(world, from, to);
@@ -301,7 +296,7 @@ impl Net {
 
     // Nodes.
 
-    /// The power of a node goes: what it had sent may be lost from some byte on, and it says goodbye to nobody.
+    /// Handles a power failure: a suffix of the node's in-flight data may be lost, and no FIN or RST is sent.
     pub(super) fn node_lost_power(&mut self, node: NodeId, dice: &mut Dice) {
         self.listeners.retain(|_, listener| listener.node != node);
         for end in self.conns.values_mut().flatten().filter(|end| end.node == node) {
@@ -312,7 +307,7 @@ impl Net {
         }
     }
 
-    /// The process of a node goes: its machine closes the sockets.
+    /// Handles a process exit: the OS closes its sockets.
     pub(super) fn node_exited(&mut self, world: &World, node: NodeId) {
         let listeners: Vec<u64> = self.listeners.iter().filter(|(_, listener)| listener.node == node).map(|(id, _)| *id).collect();
         for id in listeners {
@@ -329,7 +324,7 @@ impl Net {
         }
     }
 
-    /// A node is there again, and knows nothing of its old connections.
+    /// Resumes delivery to a restarted node, which no longer knows its old connections.
     pub(super) fn node_is_back(&mut self, world: &World, node: NodeId) {
         for (conn, ends) in &mut self.conns {
             for side in [0, 1] {

@@ -15,16 +15,16 @@ use std::{
     task::Waker,
 };
 
-/// Pieces that one `send` is cut into, apart from one large rest.
+/// Maximum number of random chunks per `send`. The remainder is sent as one chunk.
 const PIECES_MAX: usize = 32;
 
-/// How long something takes between two nodes, in nanoseconds.
+/// Returns a random one-way latency between two nodes, in nanoseconds.
 pub(in crate::sim) fn latency(from: NodeId, to: NodeId, dice: &mut Dice) -> Nanos {
     if from == to { dice.skewed(5_000..=100_000) } else { dice.skewed(30_000..=3_000_000) }
 }
 
 impl Net {
-    /// Puts as much of `bytes` on the wire as there is room for, and takes it off `bytes`.
+    /// Moves as much of `bytes` to the wire as the window allows.
     pub(in crate::sim) fn send(&mut self, world: &World, conn: u64, side: Side, bytes: &mut Bytes, waker: &Waker) -> Io {
         let Some(ends) = self.conns.get_mut(&conn) else { return Io::Broken(io::ErrorKind::BrokenPipe) };
         let (node, peer) = (ends[side].node, ends[1 - side].node);
@@ -75,7 +75,7 @@ impl Net {
         let mut n = 0;
         while let Some(front) = end.inbox.front_mut() {
             let spare = into.capacity() - into.len();
-            // The system may always answer with less than there is.
+            // A short read is always possible.
             if spare == 0 || (n > 0 && world.dice.borrow_mut().below(4) == 0) {
                 break;
             }
@@ -117,7 +117,7 @@ impl Net {
         }
     }
 
-    /// The process lets go of an end. Unread bytes turn the farewell into a reset, as TCP has it.
+    /// Closes one end. As in TCP, sends RST instead of FIN if there are unread bytes.
     pub(in crate::sim) fn close(&mut self, world: &World, conn: u64, side: Side) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         let (node, peer) = (ends[side].node, ends[1 - side].node);
@@ -151,7 +151,7 @@ impl Net {
         self.conns.iter().filter(|(_, ends)| fits(ends)).map(|(conn, _)| *conn).collect()
     }
 
-    /// Lets arrive what is due on one direction of a connection.
+    /// Delivers the due items in one direction of a connection.
     fn pump(&mut self, world: &World, conn: u64, side: Side) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         ends[side].pumping = false;
@@ -171,7 +171,7 @@ impl Net {
         self.forget_if_over(world, conn);
     }
 
-    /// Nothing arrives now. Whoever heals the link or starts the node pumps again; after 15 minutes it is too late.
+    /// Starts the 15-minute timeout of a blocked stream. Healing the link or restarting the node resumes delivery.
     fn wait_or_break(&mut self, world: &World, conn: u64, side: Side) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         let end = &mut ends[side];
@@ -218,7 +218,7 @@ impl End {
     }
 }
 
-/// Something sent from `side` reaches the other end.
+/// Delivers an item sent from `side` to the other end.
 fn arrive(world: &World, ends: &mut [End; 2], side: Side, item: Item) {
     let to = &mut ends[1 - side];
     let known = to.open && world.nodes.borrow().get(&to.node).is_some_and(|node| node.life == to.life);
@@ -256,7 +256,7 @@ fn put(world: &World, conn: u64, side: Side, end: &mut End, delay: Nanos, item: 
     schedule(world, conn, side, end);
 }
 
-/// Has the first item of a wire arrive when it is due.
+/// Schedules delivery of the first item on a wire.
 pub(super) fn schedule(world: &World, conn: u64, side: Side, end: &mut End) {
     let Some((due, _)) = end.wire.front() else { return };
     if !end.pumping {
@@ -266,7 +266,7 @@ pub(super) fn schedule(world: &World, conn: u64, side: Side, end: &mut End) {
     }
 }
 
-/// Cuts what is sent into the pieces in which it will arrive; one of them may have a flipped bit.
+/// Splits sent data into delivery chunks, possibly flipping bits.
 fn cut(mut bytes: Bytes, piece_max: usize, dice: &mut Dice) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::new();
     while !bytes.is_empty() {

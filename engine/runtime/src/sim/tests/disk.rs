@@ -1,4 +1,4 @@
-//! The disk's promises, kept, and everything else, broken.
+//! Tests that the simulated disk gives its documented guarantees and no others.
 
 use super::*;
 use proptest::prelude::*;
@@ -31,7 +31,7 @@ pub(super) async fn make(rt: &SimRt, at: &str, blocks: usize, byte: u8) -> SimFi
     file
 }
 
-/// What is left of `F` after `program` ran to its end and the power went, for each of many seeds.
+/// Returns the distinct contents of `F` after `program` and a power failure, over many seeds.
 pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(program: fn(SimRt) -> F2) -> BTreeSet<Option<Vec<u8>>> {
     let mut left = BTreeSet::new();
     for seed in 0..300 {
@@ -39,7 +39,7 @@ pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(program: fn(SimRt) -> 
         sim.block_on(N1, program).expect("the program ends");
         sim.crash(N1);
         let mut bytes = sim.node(N1).disk().read(path(F), 0, 1 << 20).ok();
-        // One byte for each block is enough for whoever writes blocks of one byte.
+        // Blocks are filled with one value, so one byte per block is enough.
         if let Some(bytes) = &mut bytes {
             *bytes = bytes.chunks(4096).map(|block| block[0]).collect();
         }
@@ -49,7 +49,7 @@ pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(program: fn(SimRt) -> 
 }
 
 #[test]
-fn synced_bytes_stay_and_other_ones_may() {
+fn only_synced_bytes_are_durable() {
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 1, 1).await;
         file.write_at(0, filled(&file, 1, 2)).await.expect("room");
@@ -83,7 +83,7 @@ fn unsynced_writes_survive_in_any_combination() {
 }
 
 #[test]
-fn length_is_at_stake_until_synced() {
+fn length_is_not_durable_until_synced() {
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 1, 1).await;
         file.write_at(8192, filled(&file, 1, 2)).await.expect("room");
@@ -108,7 +108,7 @@ fn length_is_at_stake_until_synced() {
 
 /// As on ext4 before Linux 6.7.
 #[test]
-fn a_synced_write_does_not_make_a_new_length_last() {
+fn synced_write_does_not_make_a_new_length_durable() {
     let grown = outcomes(|rt| async move { drop(grow(&rt).await) });
     assert_eq!(grown, BTreeSet::from([Some(vec![2]), Some(vec![2, 3])]));
     let synced = outcomes(|rt| async move { grow(&rt).await.sync().await.expect("no faults") });
@@ -123,7 +123,7 @@ async fn grow(rt: &SimRt) -> SimFile {
 }
 
 #[test]
-fn sync_does_not_cover_what_was_still_under_way() {
+fn sync_does_not_cover_in_flight_writes() {
     let mut left = BTreeSet::new();
     for seed in 0..1000 {
         let sim = Sim::new(seed);
@@ -150,7 +150,7 @@ fn sync_does_not_cover_what_was_still_under_way() {
 }
 
 #[test]
-fn names_last_once_their_directory_is_synced() {
+fn names_are_durable_after_directory_sync() {
     let left = outcomes(|rt| async move {
         let file = rt.open(path(F), Open::Create).await.expect("room");
         file.write_at(0, filled(&file, 1, 1)).await.expect("room");
@@ -173,7 +173,7 @@ fn names_last_once_their_directory_is_synced() {
 }
 
 #[test]
-fn directory_lasts_once_its_parent_is_synced() {
+fn directory_is_durable_after_parent_sync() {
     let mut left = BTreeSet::new();
     for seed in 0..100 {
         for synced in [false, true] {
@@ -196,7 +196,7 @@ fn directory_lasts_once_its_parent_is_synced() {
 }
 
 #[test]
-fn renamed_file_bears_one_name_or_both() {
+fn renamed_file_has_one_name_or_both() {
     let mut left = BTreeSet::new();
     for seed in 0..200 {
         let sim = Sim::new(seed);
@@ -241,7 +241,7 @@ fn moved_file_is_in_one_directory_or_both() {
     assert_eq!(left, BTreeSet::from(allowed), "a synced removal of the old name brings the new one with it");
 }
 
-/// Replaces a file as it should be done: write aside, sync, rename, sync the directory.
+/// Replaces a file atomically: write a temporary file, sync, rename, sync the directory.
 async fn replace(rt: SimRt) -> crate::Result<()> {
     let file = rt.open(path("/tmp"), Open::Create).await?;
     file.write_at(0, filled(&file, 4, 2)).await?;
@@ -281,7 +281,7 @@ fn replacing_a_file_is_atomic_at_every_await() {
 }
 
 #[test]
-fn replacing_without_sync_is_not() {
+fn replacing_without_sync_is_not_atomic() {
     let left = outcomes(|rt| async move {
         drop(make(&rt, F, 4, 1).await);
         let file = rt.open(path("/tmp"), Open::Create).await.expect("room");
@@ -292,7 +292,7 @@ fn replacing_without_sync_is_not() {
     assert!(left.contains(&Some(vec![])) && left.contains(&Some(vec![2; 4])) && left.len() > 4, "{left:?}");
 }
 
-/// What one step of a random program does to one of eight blocks.
+/// One step of a random program over eight blocks.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Write { block: u64, blocks: u8 },
@@ -324,13 +324,13 @@ impl Allowed {
     }
 
     fn complete(&mut self, block: u64, byte: u8) {
-        // What completes last is what is read, so it goes to the end.
+        // Reads see the write that completed last, so move it to the end.
         let of_block = &mut self.blocks[block as usize];
         of_block.retain(|(other, _)| *other != byte);
         of_block.push((byte, true));
     }
 
-    /// The completed writes as they are when a sync is called: of these all but the last are out.
+    /// Returns each block's last completed write. A sync started now rules out all earlier completed ones.
     fn completed(&self) -> [Option<u8>; 8] {
         let last = |of_block: &Vec<(u8, bool)>| of_block.iter().rev().find(|(_, done)| *done).map(|(byte, _)| *byte);
         [0, 1, 2, 3, 4, 5, 6, 7].map(|block| last(&self.blocks[block]))
@@ -448,7 +448,7 @@ fn killed_process_leaves_its_writes_unsynced() {
 }
 
 #[test]
-fn halting_amid_a_write_leaves_any_of_it() {
+fn halt_during_a_write_may_leave_any_part() {
     let mut left = BTreeSet::new();
     for seed in 0..100 {
         let sim = Sim::new(seed);

@@ -1,4 +1,4 @@
-//! Faults of the disk: those that a test asks for, and those of the plan.
+//! Tests of injected and planned disk faults.
 
 use super::{
     disk::{F, is_eio, make, outcomes, path},
@@ -28,7 +28,7 @@ fn failed_sync_drops_what_was_dirty() {
 }
 
 #[test]
-fn names_that_were_given_up_are_never_made_good() {
+fn dropped_directory_changes_are_not_covered_by_a_later_sync() {
     let left = outcomes(|rt| async move {
         let node = SimNode { world: rt.world.clone(), id: N1 };
         let file = rt.open(path(F), Open::Create).await.expect("room");
@@ -42,7 +42,7 @@ fn names_that_were_given_up_are_never_made_good() {
 }
 
 #[test]
-fn failed_sync_of_a_directory_is_made_good_or_ends_all_changes() {
+fn failed_directory_sync_is_retryable_or_makes_the_disk_read_only() {
     let mut seen = BTreeSet::new();
     for seed in 0..100 {
         let sim = Sim::new(seed);
@@ -186,7 +186,7 @@ fn slow_disk_is_slow() {
 }
 
 #[test]
-fn full_disk_may_take_a_part() {
+fn full_disk_may_write_a_prefix() {
     let mut seen = BTreeSet::new();
     for seed in 0..100 {
         let sim = Sim::new(seed);
@@ -204,7 +204,7 @@ fn full_disk_may_take_a_part() {
 }
 
 #[test]
-fn later_synced_change_of_a_name_outlives_one_given_up() {
+fn synced_directory_change_supersedes_a_dropped_one() {
     let left = outcomes(|rt| async move {
         let node = SimNode { world: rt.world.clone(), id: N1 };
         drop(rt.open(path(F), Open::Create).await.expect("room"));
@@ -217,7 +217,7 @@ fn later_synced_change_of_a_name_outlives_one_given_up() {
 }
 
 #[test]
-fn a_calm_disk_has_forgotten_what_was_asked_for() {
+fn clear_faults_resets_injected_faults_and_speed() {
     let sim = Sim::new(1);
     let disk = sim.node(N1).disk();
     disk.slow_down(1000);

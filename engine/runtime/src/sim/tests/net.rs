@@ -1,4 +1,4 @@
-//! Streams between nodes: order, bounds, cuts, deaths.
+//! Tests of simulated streams: ordering, flow control, partitions and node failures.
 
 use super::*;
 use std::{io, net::SocketAddr};
@@ -85,7 +85,7 @@ fn bytes_arrive_in_order_whole_and_in_other_pieces() {
 }
 
 #[test]
-fn who_never_reads_stalls_who_sends() {
+fn stalled_receiver_blocks_the_sender() {
     for seed in 0..50 {
         let sim = Sim::new(seed);
         let (dialled, accepted) = connect(&sim, N1, N2);
@@ -200,7 +200,7 @@ fn stream_breaks_after_fifteen_minutes_of_silence() {
 }
 
 #[test]
-fn nobody_listens() {
+fn dial_without_a_listener_fails() {
     let sim = Sim::new(2);
     let dial = |to: &str| {
         let to: SocketAddr = to.parse().expect("an address");
@@ -287,7 +287,7 @@ fn power_cut_leaves_the_peer_half_open() {
 }
 
 #[test]
-fn power_cut_may_swallow_what_was_sent() {
+fn power_cut_may_lose_in_flight_data() {
     let mut arrived = BTreeSet::new();
     for seed in 0..100 {
         let sim = Sim::new(seed);
@@ -314,7 +314,7 @@ fn power_cut_may_swallow_what_was_sent() {
 }
 
 #[test]
-fn killed_process_says_goodbye() {
+fn killed_process_closes_its_connections() {
     for seed in 0..30 {
         let sim = Sim::new(seed);
         let (dialled, accepted) = connect(&sim, N1, N2);
