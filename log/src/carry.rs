@@ -1,8 +1,8 @@
-//! Entries of a replica that are not committed cannot be settled, and a replica without a quorum commits nothing: its entries would hold back the
-//! oldest journal file, and with it all groups of the core, for as long as that lasts. So they are carried: written anew into the newest file.
+//! Rewrites a replica's uncommitted entries into the newest journal file.
 //!
-//! One flush says that they are gone (a note as [`crate::Log::append_entry`] writes it) and then that they are there again. A flush is there or
-//! not, so that no crash finds the one without the other; and the file that they came from is held until that flush is synced.
+//! Uncommitted entries cannot be flushed, and a replica without a quorum commits nothing. Its entries would pin the oldest journal file and stall all groups of the core until the quorum returns.
+//!
+//! One journal commit holds a truncation frame (as written by [`crate::Log::append_entry`]) followed by the same entries. A journal commit is atomic, so recovery sees both or neither. The source file stays pinned until that commit is synced.
 
 use crate::{
     entry::{Entry, EntryKind},
@@ -22,17 +22,16 @@ use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_runtime::{GroupId, Index, Rt, Term};
 
-/// What is to be carried.
+/// Uncommitted entries to rewrite.
 struct Load {
     gone: Truncation,
-    /// Where the first of them lies.
+    /// Journal file that holds the first entry.
     file: u64,
     entries: Vec<Entry>,
 }
 
 impl<R: Rt> Home<R> {
-    /// Carries what a replica cannot settle, if it lies in the oldest journal file and that is far behind the newest. False if there is
-    /// nothing to carry.
+    /// Rewrites a replica's uncommitted entries if they pin the oldest journal file and that file is far behind the newest. Returns false if there is nothing to rewrite.
     pub(crate) fn carry(&self, group: GroupId) -> Result<bool> {
         let Some(Load { gone, file, entries }) = self.load(group) else { return Ok(false) };
         let mut note = Vec::with_capacity(64);
@@ -49,19 +48,19 @@ impl<R: Rt> Home<R> {
             self.put_entry(group, entry.term, entry.payload, header.as_ref(), now_ms, then)?;
         }
         if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            // All of it is on stable media where it was, and stays there until it is where it has come to.
+            // The entries remain durable in the old file until the new copy is synced.
             (g.synced_index, g.synced_offset) = (g.last_index, g.end_offset);
         }
         self.journal.state.borrow_mut().stats.carried += 1;
         Ok(true)
     }
 
-    /// What [`Home::carry`] is to carry.
+    /// Selects the entries for `rewrite_uncommitted`.
     fn load(&self, group: GroupId) -> Option<Load> {
         let groups = self.groups.borrow();
         let g = groups.get(group)?;
         let committed = g.replica.as_ref()?.committed;
-        // What is committed is settled first; and what is on its way to the disk arrives first: it may be counted on as soon as it does.
+        // Committed entries must be flushed first. In-flight entries must be synced first, because they may be acknowledged as soon as they are.
         if g.settled.index != committed || g.synced_index != g.last_index {
             return None;
         }
@@ -78,7 +77,7 @@ impl<R: Rt> Home<R> {
         Some(Load { gone, file, entries })
     }
 
-    /// Puts the next entry of a group, for which the journal has room: a stamped batch with its header, or one of Raft's.
+    /// Appends the next entry of a group: a stamped batch with its header, or a Raft entry. The caller has reserved journal space.
     pub(crate) fn put_entry(
         &self,
         group: GroupId,

@@ -1,10 +1,8 @@
-//! Compaction of the groups that keep the newest record of each key: when, and what is sealed for it. How it is done is in [`crate::segment::compact`].
+//! Schedules key compaction and seals segments for it. The algorithm is in [`crate::segment::compact`].
 //!
-//! Only sealed segments are compacted, and records get there once they are many. A log with little traffic is flushed and sealed for compaction when its oldest
-//! record that was never compacted is as old as `segment.ms` or `max.compaction.lag.ms`, and a compaction would be worth it. What follows merges small segments,
-//! so that they never pile up. Readers then get from segments what was compacted, whatever is still in memory; Raft gets it from memory.
+//! Only sealed segments are compacted, and segments normally seal by size. A low-traffic log is flushed and sealed when its oldest uncompacted record reaches `segment.ms` or `max.compaction.lag.ms` and compaction is worthwhile. Compaction merges small segments, so they do not accumulate. Consumers then read the compacted range from segments even if it is still in memory; Raft reads it from memory.
 //!
-//! Each replica compacts by itself.
+//! Each replica compacts independently.
 
 use crate::{
     error::{LogError, Result},
@@ -20,11 +18,11 @@ use crate::{
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
-/// Compacts groups when they are due until the log stops. A task of its own: one group may take minutes, and retention must not wait.
+/// Compacts groups as they become due, until the log stops. Runs as a separate task because one group may take minutes and must not delay retention.
 pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     while !home.stopping() {
         home.nap(to_next(&home.rt, home.config().maintain_every)).await;
-        // What comes to be due meanwhile waits for the next turn.
+        // Groups that become due during this pass wait for the next one.
         let Some(now_ms) = home.clock_ms() else { continue };
         loop {
             let due = home.groups.borrow_mut().next_compaction(now_ms);
@@ -43,7 +41,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     }
 }
 
-/// Compacts a group if that is worth it. When to look at it again, in milliseconds since 1970.
+/// Compacts a group if worthwhile. Returns the time of the next check, in Unix milliseconds.
 async fn look_after<R: Rt>(home: &Rc<Home<R>>, group: GroupId, now_ms: i64) -> Result<i64> {
     let Some(config) = home.groups.borrow().get(group).map(|g| g.config.clone()).filter(|config| config.compact) else {
         return Ok(i64::MAX);
@@ -61,7 +59,7 @@ async fn look_after<R: Rt>(home: &Rc<Home<R>>, group: GroupId, now_ms: i64) -> R
     Ok(compact::look_again_ms(&sealed, unsealed, &config, now_ms))
 }
 
-/// The sealed segments of a group, and the committed records that are in none of them.
+/// Returns the sealed segments of a group and a summary of its committed, unsealed records.
 fn survey<R: Rt>(home: &Home<R>, group: GroupId) -> Result<(Vec<crate::segment::group::Sealed>, Option<Unsealed>)> {
     let segments = home.store.get(group)?;
     let groups = home.groups.borrow();
@@ -76,7 +74,7 @@ fn survey<R: Rt>(home: &Home<R>, group: GroupId) -> Result<(Vec<crate::segment::
     Ok((segments.map_or_else(Vec::new, |s| s.sealed()), unsealed))
 }
 
-/// Flushes what a group has committed so far, and seals the segment that it ends in. Whether there was any.
+/// Flushes a group's committed entries and seals its active segment. Returns whether a segment was sealed.
 async fn seal<R: Rt>(home: &Rc<Home<R>>, group: GroupId) -> Result<bool> {
     let claim = home.store.claim_soon(group).await;
     let Some(upto) = home.groups.borrow().get(group).map(|g| g.lasting_index()) else { return Ok(false) };
@@ -87,7 +85,7 @@ async fn seal<R: Rt>(home: &Rc<Home<R>>, group: GroupId) -> Result<bool> {
     };
     let Some(mark) = segments.roll(home.rt.wall_ms()).await? else { return Ok(false) };
     let segment = SegmentMark { base_offset: mark.name.base_offset, generation: mark.name.generation, position: mark.position };
-    // The segments are ahead of the journal now: nothing else may happen to the group before the note is in.
+    // The segments are now ahead of the journal: hold the claim until the roll is recorded.
     let noted = loop {
         match home.note_rolled(group, before, segment) {
             Err(LogError::Full { .. } | LogError::DiskFull { .. }) => home.nap(RETRY_AFTER).await,
@@ -95,7 +93,7 @@ async fn seal<R: Rt>(home: &Rc<Home<R>>, group: GroupId) -> Result<bool> {
         }
     };
     drop(claim);
-    // The settler may have passed it over meanwhile.
+    // The flusher may have skipped the group while it was claimed.
     home.settle.notify_one();
     if let Some(lsn) = noted {
         home.synced(lsn).await?;
@@ -104,7 +102,7 @@ async fn seal<R: Rt>(home: &Rc<Home<R>>, group: GroupId) -> Result<bool> {
     Ok(noted.is_some())
 }
 
-/// Compacts the sealed segments of a group if that is worth it, or whatever may be compacted if it `must`. Settling and trimming go on meanwhile.
+/// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set. Flushing and trimming continue concurrently.
 async fn compact<R: Rt>(home: &Rc<Home<R>>, group: GroupId, must: bool, now_ms: i64) -> Result<()> {
     let found = home.groups.borrow().get(group).filter(|g| g.config.compact).and_then(|g| Some((g.noted?, g.config.clone())));
     let (Some((noted, config)), Some(segments)) = (found, home.store.get(group)?) else { return Ok(()) };
@@ -118,7 +116,7 @@ async fn compact<R: Rt>(home: &Rc<Home<R>>, group: GroupId, must: bool, now_ms: 
     let level = home.config().compression_level;
     let done = compact::run(&segments, range, &config, level, now_ms).await;
     drop(claim);
-    // A drop may wait for it.
+    // Deletion of a dropped group may be waiting for the claim.
     home.settle.notify_one();
     let done = done?;
     read_from_segments(home, group, &segments);
@@ -129,7 +127,7 @@ async fn compact<R: Rt>(home: &Rc<Home<R>>, group: GroupId, must: bool, now_ms: 
     Ok(())
 }
 
-/// Has readers get from segments what was compacted.
+/// Directs reads of the compacted range to the segments.
 fn read_from_segments<R: Rt>(home: &Home<R>, group: GroupId, segments: &GroupSegments<R>) {
     let compacted = segments.sealed().iter().rev().find(|s| compact::is_clean(s)).map_or(Offset(0), |last| last.next_offset);
     if let Some(g) = home.groups.borrow_mut().get_mut(group) {

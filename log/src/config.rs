@@ -1,42 +1,43 @@
-//! Settings of a journal home and of a group, with units, bounds and the relations between them.
+//! Settings of a log directory and of a group, with their units, bounds and constraints.
 
 use crate::error::{LogError, Result};
 use millpond_runtime::limits::{BATCH_BYTES_LIMIT, BLOCK_BYTES, block_up};
 use std::time::Duration;
 
-/// Settings of one journal home.
+/// Settings of one log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The cluster that the home belongs to; a home of another is refused.
+    /// Owning cluster; a log directory of another cluster is rejected.
     pub cluster_id: u64,
-    /// The node that the home belongs to; a home of another is refused.
+    /// Owning node; a log directory of another node is rejected.
     pub node_id: u64,
-    /// The number of the home (`core-NN`). A home keeps its number when another core opens it.
+    /// Number of the log directory (`core-NN`). It does not change when another core opens the directory.
     pub home: u16,
     /// Length of a journal file, in bytes; whole blocks. Files of another length are used up and then deleted.
     pub journal_file_bytes: u64,
-    /// Journal files in all, live and prepared. One more is made when nothing else could free one.
+    /// Maximum number of journal files, live and preallocated. One extra is created if no file can be freed otherwise.
     pub journal_files_max: usize,
-    /// One journal write takes at most this many bytes of appended entries; a single larger entry still gets a write of its own. Several of the largest batches that
-    /// producers send by default must fit, or each of them, and each note between them, costs a sync of its own.
+    /// Maximum bytes of entries in one journal commit; a larger entry gets its own commit.
+    ///
+    /// Must fit several batches of the producers' default maximum size. Otherwise each batch, and each control frame between them, costs a separate sync.
     pub flush_bytes_max: usize,
-    /// Appended bytes that wait for their sync; past it there is no room.
+    /// Maximum appended bytes awaiting sync; above it the log has no capacity.
     pub unsynced_bytes_max: usize,
-    /// Memory of the tail, in bytes: entries that are not settled yet, and settled ones kept as a cache.
+    /// Memory limit of the tail, in bytes: unflushed entries plus cached flushed ones.
     pub tail_bytes_max: usize,
-    /// A group with this many unsettled bytes is settled, or with fewer down to half, so that groups which grow alike take turns.
+    /// Unflushed bytes at which a group is flushed. The effective threshold varies down to half, to stagger groups that grow at the same rate.
     pub settle_bytes: usize,
-    /// One settling run takes at most this many bytes of a group.
+    /// Maximum bytes of a group in one flush run.
     pub settle_run_bytes_max: usize,
-    /// zstd level of segment blocks; 0 stores them raw, and so they are while the tail is short of memory, or others want the CPU.
+    /// zstd level of segment blocks; 0 disables compression. Compression is also skipped under tail memory pressure or CPU contention.
     pub compression_level: i32,
     /// Free bytes of the file system below which appends are refused.
     pub disk_reserve_bytes: u64,
-    /// A file that goes is shortened by so many bytes at a time; whole blocks, at least one. See [`crate::trash`].
+    /// Step by which a deleted file is truncated, in bytes; a positive multiple of the block size. See [`crate::trash`].
     pub trash_step_bytes: u64,
-    /// How long the journal must be quiet before the last flush is marked by an empty one.
+    /// Idle time after which an empty commit is written to mark the last commit as synced.
     pub mark_after: Duration,
-    /// How often retention, compaction and the free space of the disk are looked at.
+    /// Interval between checks of retention, compaction and free disk space.
     pub maintain_every: Duration,
     /// Open segment files in all groups; the least recently used are closed past it.
     pub open_segments_max: usize,
@@ -73,14 +74,13 @@ impl LogConfig {
         (self.journal_file_bytes as usize / 4).min(BATCH_BYTES_LIMIT)
     }
 
-    /// Bytes at the end of the journal's capacity that entries leave to notes about settling, so that a full
-    /// journal can always be emptied.
+    /// Returns the journal bytes reserved for flush control frames, so that a full journal can always be drained.
     #[must_use]
     pub(crate) fn control_reserve_bytes(&self) -> u64 {
         block_up((self.journal_file_bytes / 8).max(4 * BLOCK_BYTES as u64))
     }
 
-    /// Refuses what cannot work.
+    /// Validates the settings.
     pub fn check(&self) -> Result<()> {
         let refuse = |what: String| Err(LogError::Config { what });
         let block = BLOCK_BYTES as u64;
@@ -121,15 +121,15 @@ pub struct GroupConfig {
     pub compact: bool,
     /// Whether retention applies.
     pub delete: bool,
-    /// How long a compacted log keeps the marker of a deleted key.
+    /// How long a compacted log keeps a tombstone.
     pub delete_retention_ms: u64,
     /// Records younger than this are not compacted.
     pub min_compaction_lag_ms: u64,
     /// Records older than this are compacted, however few there are.
     pub max_compaction_lag_ms: u64,
-    /// The part of a log that must be new since its last compaction before there is another one, in millionths.
+    /// Minimum dirty ratio that triggers compaction, in millionths.
     pub min_dirty_millionths: u32,
-    /// A producer that is silent for longer is forgotten.
+    /// Idle time after which a producer's state expires.
     pub producer_expiry_ms: u64,
 }
 

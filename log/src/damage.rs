@@ -1,8 +1,6 @@
-//! Damage in segments: what is known, and what a read has met and nobody has looked at yet.
+//! Tracks confirmed and suspected segment corruption.
 //!
-//! A group that is alone ends its home over damage, since nobody else has what it lacks. A replica does not. From the moment that its damage is known its
-//! segments are left as they are: nothing is read from them, settled into them or compacted, though the journal goes on keeping what was not settled. What
-//! becomes of it is for others to say: in the end the group is dropped, and made anew from what the other replicas have.
+//! Corruption in an unreplicated group stops its log directory, because no other copy exists. Corruption in a replica does not. Once it is confirmed, the replica's segments are no longer read, flushed to or compacted, and the journal keeps the unflushed entries. A higher layer eventually drops the group and rebuilds it from the other replicas.
 
 use crate::{
     error::{LogError, Result},
@@ -14,17 +12,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// See the module.
+/// Groups with confirmed or suspected segment corruption.
 #[derive(Default)]
 pub(crate) struct Damages {
     known: RefCell<BTreeMap<GroupId, String>>,
-    /// Those of them that nobody was told of.
+    /// Damaged groups not yet returned by `take_damaged`.
     news: RefCell<BTreeSet<GroupId>>,
     suspects: RefCell<BTreeSet<GroupId>>,
 }
 
 impl Damages {
-    /// Segments of a group are damaged.
+    /// Records that a group's segments are damaged.
     pub(crate) fn find(&self, group: GroupId, error: &LogError) {
         tracing::error!(group = group.0, %error, "a replica's segments are damaged");
         self.suspects.borrow_mut().remove(&group);
@@ -32,30 +30,30 @@ impl Damages {
         self.news.borrow_mut().insert(group);
     }
 
-    /// What is known of a group.
+    /// Returns the description of a group's damage, if any.
     pub(crate) fn of(&self, group: GroupId) -> Option<String> {
         let known = self.known.borrow();
         if known.is_empty() { None } else { known.get(&group).cloned() }
     }
 
-    /// Refuses a group whose damage is known.
+    /// Fails if the group is known to be damaged.
     pub(crate) fn refuse(&self, group: GroupId) -> Result<()> {
         self.of(group).map_or(Ok(()), |what| Err(LogError::Damaged { group, what }))
     }
 
-    /// Groups whose damage is known.
+    /// Returns the number of damaged groups.
     pub(crate) fn len(&self) -> usize {
         self.known.borrow().len()
     }
 
-    /// A read has met what may be damage.
+    /// Records a read error that may indicate corruption.
     pub(crate) fn suspect(&self, group: GroupId) {
         if !self.known.borrow().contains_key(&group) {
             self.suspects.borrow_mut().insert(group);
         }
     }
 
-    /// The group is no more.
+    /// Removes the state of a dropped group.
     pub(crate) fn forget(&self, group: GroupId) {
         self.known.borrow_mut().remove(&group);
         self.news.borrow_mut().remove(&group);
@@ -63,19 +61,19 @@ impl Damages {
     }
 }
 
-/// Whether segments that nobody has changed since they were written cannot be had as they were. Not for those that may have been deleted meanwhile.
+/// Whether the error means that segment data is permanently unreadable. Not valid for segments that may have been changed or deleted concurrently.
 pub(crate) fn is_lasting(error: &LogError) -> bool {
     error.is_damage() || matches!(error, LogError::Io(error) if error.is_not_found())
 }
 
 impl<R: Rt> Log<R> {
-    /// What is wrong with a group's segments, if something is known to be: none of them is read any more.
+    /// Returns the known damage to a group's segments. Segments of a damaged group are no longer read.
     #[must_use]
     pub fn damaged(&self, group: GroupId) -> Option<String> {
         self.home.store.damage.of(group)
     }
 
-    /// Groups that were found to be damaged since this was last asked, and what was found. Replicas, all of them.
+    /// Returns the replicas found damaged since the last call, each with a description.
     #[must_use]
     pub fn take_damaged(&self) -> Vec<(GroupId, String)> {
         let damage = &self.home.store.damage;
@@ -83,20 +81,20 @@ impl<R: Rt> Log<R> {
         news.into_iter().filter_map(|group| Some((group, damage.of(group)?))).collect()
     }
 
-    /// Replicas of which a read has met what may be damage since this was last asked: [`Log::verify`] knows.
+    /// Returns the replicas with suspected corruption since the last call. Confirm with [`Log::verify`].
     #[must_use]
     pub fn take_suspects(&self) -> Vec<GroupId> {
         std::mem::take(&mut *self.home.store.damage.suspects.borrow_mut()).into_iter().collect()
     }
 
-    /// A replica's segments are damaged, as [`Log::verify`] has found.
+    /// Records damage that [`Log::verify`] found in a replica's segments.
     pub fn note_damage(&self, group: GroupId, error: &LogError) {
         if self.is_replica(group) {
             self.home.store.damage.find(group, error);
         }
     }
 
-    /// What a read of a group came to. Damage that it met in a replica is remembered.
+    /// Passes a read result through, marking a replica as suspect if the error indicates corruption.
     pub(crate) fn heed<T>(&self, group: GroupId, read: Result<T>) -> Result<T> {
         read.map_err(|error| {
             if !error.is_damage() || !self.is_replica(group) {

@@ -1,6 +1,6 @@
-//! Which groups need attention next, ordered by time: a group with nothing to do costs nothing. Pure.
+//! Per-group deadlines ordered by time, so that idle groups cost nothing. No I/O.
 //!
-//! A group keeps its own deadline (see [`crate::group::Group`]), so that an append finds out without a look-up that an earlier one stands.
+//! Each group also stores its deadline (see [`crate::group::Group`]), so an append can detect an earlier one without a lookup.
 
 use millpond_runtime::GroupId;
 use std::collections::BTreeSet;
@@ -31,7 +31,7 @@ impl Deadlines {
         }
     }
 
-    /// The group whose deadline has been over for longest.
+    /// Returns the most overdue group.
     #[must_use]
     pub fn due(&self, now_ms: i64) -> Option<GroupId> {
         self.0.first().filter(|(at, _)| *at <= now_ms).map(|(_, group)| *group)
@@ -43,7 +43,7 @@ impl Deadlines {
         self.0.len()
     }
 
-    /// Whether no group has one.
+    /// Whether no group has a deadline.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,8 +1,6 @@
-//! Terms and offsets: in which term a record was written, and where terms end. What a reader asks that wants to know whether what it has read is still so
-//! (KIP-320); to it a term is the epoch of a leader.
+//! Leader epoch lookups, which consumers use to detect truncation (KIP-320). A Raft term is a leader epoch.
 //!
-//! The indexes at which terms begin are in memory ([`crate::replica::Terms`]), and so are the offsets of the newest entries. Of older ones the index of one
-//! segment says it: a block is of one term.
+//! The first index of each term is in memory ([`crate::replica::Terms`]), as are the offsets of the newest entries. Older offsets come from one segment's index, since a block holds only one term.
 
 use crate::{
     error::{LogError, Result},
@@ -11,27 +9,28 @@ use crate::{
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
 
-/// A term as batches and Kafka's clients have it: the epoch of a leader. Those past the largest one are all called that.
+/// Converts a term to a Kafka leader epoch, saturating at `i32::MAX`.
 #[must_use]
 pub fn epoch_of(term: Term) -> i32 {
     i32::try_from(term.0).unwrap_or(i32::MAX)
 }
 
-/// What is known of the end of a term without looking at segments.
+/// Result of looking up the end of a term in memory.
 enum Known {
     /// The log has no entries of this term or a later one.
     Nothing,
     /// The term, and where it ends.
     End(Term, Offset),
-    /// The term that ends where the entry begins, which is not in memory.
+    /// The term ends at the base offset of this entry, which is not in memory.
     Before(Term, Index),
 }
 
 impl<R: Rt> Log<R> {
-    /// Where a term ends: the newest one up to this that the log has entries of, and the offset after its last record, which is the high watermark for the last one. If
-    /// all that is left is of later terms, then this one, and where they begin. Nothing if all are earlier.
+    /// Returns the largest term up to `term` that has entries, and its end offset.
     ///
-    /// Where compaction was, the end may be told too late, but never too early: whoever has read up to there has read what is so.
+    /// The last term ends at the high watermark. If all retained entries have later terms, returns `term` and their first offset. If all have earlier terms, returns `None`.
+    ///
+    /// In a compacted range the end offset may be too high but never too low: a consumer that has read up to it has not diverged.
     pub async fn term_end(&self, group: GroupId, term: Term) -> Result<Option<(Term, Offset)>> {
         let mut tries = SEGMENT_TRIES;
         loop {
@@ -45,12 +44,12 @@ impl<R: Rt> Log<R> {
                 None => Ok(None),
             };
             match found {
-                // Compaction has put a segment in the place of others.
+                // Compaction replaced the segment.
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 Err(error) => return Err(error),
                 Ok(found) => {
                     let state = self.state(group).ok_or(LogError::UnknownGroup { group })?;
-                    // What was trimmed ended before what is left.
+                    // A trimmed term ends at the log start offset.
                     let end = found.map_or(state.high_watermark, |end| end.max(state.start_offset).min(state.high_watermark));
                     return Ok(Some((of, end)));
                 }
@@ -63,7 +62,7 @@ impl<R: Rt> Log<R> {
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let (start, end) = (g.start_offset, g.lasting_offset());
         let Some(replica) = &g.replica else {
-            // It has one term.
+            // An unreplicated group has a single term.
             return Ok(match term.cmp(&TERM) {
                 _ if g.last_index == Index(0) => Known::Nothing,
                 std::cmp::Ordering::Less => Known::End(term, start),
@@ -82,7 +81,7 @@ impl<R: Rt> Log<R> {
         })
     }
 
-    /// The term in which the record at an offset was written, or where there is none any more, the next one; `None` at the high watermark.
+    /// Returns the term of the first retained record at or after `offset`; `None` at the high watermark.
     pub async fn term_at(&self, group: GroupId, offset: Offset) -> Result<Option<Term>> {
         let mut tries = SEGMENT_TRIES;
         loop {

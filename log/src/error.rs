@@ -1,4 +1,4 @@
-//! What the log answers when it refuses: facts as fields, words for people, advice for whoever is paged.
+//! Errors of the log, with advice for operators.
 
 use millpond_runtime::{GroupId, IoError, Offset};
 use std::path::PathBuf;
@@ -6,11 +6,11 @@ use std::path::PathBuf;
 /// Shorthand for results of the log.
 pub type Result<T, E = LogError> = std::result::Result<T, E>;
 
-/// A refusal of the log. Nothing that was refused has taken effect, unless the variant says otherwise.
+/// An error of the log. The failed operation had no effect unless the variant states otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The group does not live in this journal home.
+    /// The group is not in this log directory.
     #[error("group {group} does not live in this journal")]
     UnknownGroup {
         /// The group asked for.
@@ -34,7 +34,7 @@ pub enum LogError {
         /// The offset asked for.
         asked: Offset,
     },
-    /// A producer's batch does not follow the last one of it: something between was lost, or came out of order.
+    /// A producer's sequence has a gap: a batch was lost or reordered.
     #[error("producer {producer_id} sent sequence {found}, expected {expected}")]
     OutOfOrderSequence {
         /// The producer.
@@ -54,7 +54,7 @@ pub enum LogError {
         /// The epoch of the batch.
         found: i16,
     },
-    /// A batch whose sequence was seen, but so long ago that its offset is forgotten. It has taken effect.
+    /// A duplicate batch too old for its offset to be known. The original was appended.
     #[error("producer {producer_id} repeats sequence {found}, which is older than the remembered window")]
     DuplicateForgotten {
         /// The producer.
@@ -62,23 +62,23 @@ pub enum LogError {
         /// The base sequence of the batch.
         found: i32,
     },
-    /// The bytes given to append are not what the caller's header says, or are larger than the journal can take.
+    /// The batch does not match the caller's header or is too large for the journal.
     #[error("the batch cannot be appended: {what}")]
     BadBatch {
         /// What is wrong with it.
         what: String,
     },
-    /// The file system has less left than the reserve: appends are refused until space is back, reads go on.
+    /// Free space is below the reserve. Appends are rejected until space is freed; reads continue.
     #[error("the disk of {} is full: {free} bytes are free, {reserve} are kept in reserve", dir.display())]
     DiskFull {
-        /// The journal home.
+        /// The log directory.
         dir: PathBuf,
-        /// Bytes free when last looked at.
+        /// Free bytes at the last check.
         free: u64,
-        /// Bytes that are kept free for settling and deletion.
+        /// Bytes reserved for flushing and deletion.
         reserve: u64,
     },
-    /// Memory of the tail or files of the journal are used up for the moment; settling makes room.
+    /// Tail memory or journal space is exhausted until a flush frees some.
     #[error("no room in the {what} for the moment: {used} of {bound} bytes in use")]
     Full {
         /// "tail" or "journal".
@@ -94,12 +94,12 @@ pub enum LogError {
         /// The group.
         group: GroupId,
     },
-    /// Raft asks for what cannot be: a mistake of ours. The group goes no further.
+    /// Raft requested an invalid operation, which is a bug. The group stops.
     #[error("group {group}: {what}")]
     Replica {
         /// The group.
         group: GroupId,
-        /// What was asked for.
+        /// The invalid operation.
         what: String,
     },
     /// Bytes on disk are not what we wrote and synced. Nothing was truncated or skipped.
@@ -114,15 +114,15 @@ pub enum LogError {
         /// What was found and what was expected.
         what: String,
     },
-    /// A replica's segments are damaged, or a read has just met what seems so: others have what it lacks.
+    /// A replica's segments are known or suspected to be corrupt. Other replicas have the data.
     #[error("the replica of group {group} here is damaged: {what}")]
     Damaged {
         /// The group.
         group: GroupId,
-        /// What was found first.
+        /// The first error found.
         what: String,
     },
-    /// The file or home belongs to something else: another node, another core, a format from the future.
+    /// The file or log directory belongs to another node or core, or has a newer format.
     #[error("{} is not ours: {what}", file.display())]
     Foreign {
         /// The file.
@@ -130,25 +130,25 @@ pub enum LogError {
         /// What was found and what was expected.
         what: String,
     },
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error("log configuration: {what}")]
     Config {
         /// Which settings contradict each other.
         what: String,
     },
-    /// The journal has stopped: a write or sync failed, or it was closed. Whether the last appends last is unknown.
+    /// The journal was closed, or a write or sync failed. The latest appends may or may not be durable.
     #[error("the journal has stopped: {why}")]
     Stopped {
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// The disk refused.
+    /// An I/O operation failed.
     #[error(transparent)]
     Io(#[from] IoError),
 }
 
 impl LogError {
-    /// What to do about it, in a sentence.
+    /// Returns one sentence of advice for the operator.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
@@ -181,13 +181,13 @@ impl LogError {
         }
     }
 
-    /// Whether the same request may succeed later without anybody changing it.
+    /// Whether the same request may succeed on a retry.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::DiskFull { .. } | Self::Full { .. } | Self::Dropping { .. } | Self::Stopped { .. })
     }
 
-    /// Whether bytes that were synced once cannot be had any more, or not as they were.
+    /// Whether previously synced data is unreadable or corrupt.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

@@ -1,5 +1,4 @@
-//! What we know of one group, in memory. Pure: appends, notes and syncs are applied here, at run time by the facade and
-//! at start by recovery, so that both come to the same state.
+//! In-memory state of one group. No I/O: both `Log` and recovery apply appends, control frames and syncs here, so they reach the same state.
 //!
 //! ```text
 //!   offsets   start_offset ......... settled.next_offset ......... synced_offset ......... end_offset
@@ -19,10 +18,10 @@ use bytes::Bytes;
 use millpond_batch::{Header, Marker, scan::newest_timestamp};
 use millpond_runtime::{GroupId, Index, Offset, Term};
 
-/// Entries of a group that is alone are written in this term: it holds no elections.
+/// Term of all entries of an unreplicated group, which holds no elections.
 pub const TERM: Term = Term(1);
 
-/// See the module.
+/// In-memory state of one group's log.
 #[derive(Debug)]
 pub struct Group {
     /// Its id.
@@ -31,8 +30,7 @@ pub struct Group {
     pub config: GroupConfig,
     /// First offset that is retained.
     pub start_offset: Offset,
-    /// Where the log began before retention moved its start the last time, and until when positions from there on are read as if
-    /// they were the start, in milliseconds since 1970. See [`Group::readable_from`].
+    /// Log start offset before the last retention trim, and the time (Unix milliseconds) until which reads of the trimmed range continue at the new start. See [`Group::readable_from`].
     pub former_start: Option<(Offset, i64)>,
     /// The last appended entry.
     pub last_index: Index,
@@ -44,25 +42,25 @@ pub struct Group {
     pub synced_index: Index,
     /// The offset after the last synced record.
     pub synced_offset: Offset,
-    /// What the journal says, or will say once its open flush is synced, of the segments.
+    /// Flush position recorded in the journal, including frames not yet synced.
     pub settled: Settled,
-    /// Base offset of the growing segment that the newest synced note names: it and newer ones are left alone by compaction.
+    /// Base offset of the active segment according to the newest synced control frame. Compaction skips it and all newer segments.
     pub noted: Option<Offset>,
     /// Producers and their sequences, up to `last_index`.
     pub producers: Producers,
     /// The newest entries.
     pub tail: Tail,
-    /// The gather that noted this group last, and where in it.
+    /// The journal batch that last touched this group, and the group's position in it.
     pub slot: (u64, usize),
-    /// Whether the group waits to be settled.
+    /// Whether the group is in the flush queue.
     pub queued: bool,
-    /// When retention looks at it next, in milliseconds since 1970. See [`crate::deadlines`].
+    /// Time of the next retention check, in Unix milliseconds. See [`crate::deadlines`].
     pub retain_at_ms: i64,
-    /// When compaction looks at it next, in the same way.
+    /// Time of the next compaction check, in Unix milliseconds.
     pub compact_at_ms: i64,
-    /// Up to here compaction has removed records that may still be in memory: readers get this part from segments.
+    /// End of the compacted range. It is read from segments, because the tail may still hold removed records.
     pub compacted: Offset,
-    /// What makes it a replica; `None` for a group that is alone, where what is synced is committed.
+    /// Raft state; `None` for an unreplicated group, whose entries are committed once synced.
     pub replica: Option<Box<Replica>>,
 }
 
@@ -93,7 +91,7 @@ impl Group {
         }
     }
 
-    /// Appends an entry: a stamped batch with its header, whose producer's sequence has been checked, or one of Raft's without records.
+    /// Appends a Raft entry, or a stamped batch with its header whose producer sequence has been checked.
     pub fn push(&mut self, term: Term, payload: Bytes, header: Option<&Header>, file_seq: u64, now_ms: i64) {
         let base_offset = self.end_offset;
         let index = self.last_index.next();
@@ -118,7 +116,7 @@ impl Group {
         });
     }
 
-    /// Makes a replica of a group that was alone: what it has is committed, in the one term of such groups. An error if it is one already.
+    /// Converts an unreplicated group to a replica; its entries become committed in `TERM`. Fails if it is already a replica.
     pub fn replicate(&mut self, members: Bytes) -> Result<(), FormatError> {
         if self.replica.is_some() {
             return Err(FormatError::Shape { what: format!("group {} becomes a replica twice", self.id) });
@@ -133,26 +131,26 @@ impl Group {
         self.replica.as_ref().map_or(self.synced_index, |replica| replica.committed.min(self.synced_index))
     }
 
-    /// The offset after its last record: how far readers see.
+    /// Returns the offset after the last committed and synced record, which bounds reads.
     #[must_use]
     pub fn lasting_offset(&self) -> Offset {
         self.replica.as_ref().map_or(self.synced_offset, |replica| replica.committed_offset.min(self.synced_offset))
     }
 
-    /// How far readers of committed records see: no transaction that is open has records before it.
+    /// Returns the last stable offset: no open transaction has records before it.
     #[must_use]
     pub fn stable_offset(&self) -> Offset {
         let lasting = self.lasting_offset();
         self.producers.first_open().map_or(lasting, |first| first.max(self.start_offset).min(lasting))
     }
 
-    /// How often entries have gone: what was said of an earlier life of an index is of no use any more.
+    /// Returns the truncation count. Sync notifications from an earlier incarnation are stale.
     #[must_use]
     pub fn life(&self) -> u32 {
         self.replica.as_ref().map_or(0, |replica| replica.truncations)
     }
 
-    /// What must hold of a change of the hard state.
+    /// Validates a change of the hard state.
     pub fn check_hard(&self, hard: &HardState) -> Result<(), String> {
         let Some(replica) = &self.replica else { return Err("is no replica".into()) };
         let before = replica.hard;
@@ -165,14 +163,14 @@ impl Group {
         Ok(())
     }
 
-    /// Takes note of a hard state that was checked.
+    /// Stores a validated hard state.
     pub fn apply_hard(&mut self, hard: HardState) {
         if let Some(replica) = &mut self.replica {
             replica.hard = hard;
         }
     }
 
-    /// Entries up to `index` are committed. What is not in the log yet, or not in memory any more, is not looked at.
+    /// Advances the commit index, at most to the last entry. Ignores an index that is no longer in memory.
     pub fn commit(&mut self, index: Index) {
         let index = index.min(self.last_index);
         let end = if index == self.settled.index { Some(self.settled.next_offset) } else { self.tail.entry(index).map(|e| e.next_offset) };
@@ -181,7 +179,7 @@ impl Group {
         }
     }
 
-    /// Entries are gone, the newest first. An error if that cannot be.
+    /// Truncates a suffix of the log. Fails if the truncation contradicts the group's state.
     pub fn apply_truncation(&mut self, gone: &Truncation) -> Result<Moved, FormatError> {
         let id = self.id;
         let wrong = |what: String| Err(FormatError::Shape { what: format!("group {id} truncated to entry {}: {what}", gone.last_index) });
@@ -193,7 +191,7 @@ impl Group {
         if gone.last_index < lasts || gone.end_offset < self.settled.next_offset {
             return wrong(format!("entries up to {lasts} are committed, and settled up to offset {}", self.settled.next_offset));
         }
-        // What is in memory knows better than the note where it ends.
+        // Check the frame's end offset against the entry in memory.
         let ends = self.tail.entry(gone.last_index).map_or(gone.end_offset, |last| last.next_offset);
         if ends != gone.end_offset || gone.end_offset < replica.committed_offset || gone.end_offset < self.start_offset {
             return wrong(format!("offset {} is not where that entry ends", gone.end_offset));
@@ -210,11 +208,9 @@ impl Group {
         Ok(self.tail.truncate(gone.last_index))
     }
 
-    /// Where a reader at `from` goes on, if its position is in the log.
+    /// Returns the offset at which a read from `from` starts, or `None` if it is out of range.
     ///
-    /// A consumer asks for the first offset and then reads from there. Retention may remove the record in between, and the consumer
-    /// would reset its position, to the end of the log by default. So for a while it reads on where the log begins now, as at a gap
-    /// that compaction has left.
+    /// Retention may advance between a consumer's lookup of the log start offset and its first fetch. The consumer would then reset its position, by default to the log end. For a grace period it continues at the new start instead, as it does at a compaction gap.
     #[must_use]
     pub fn readable_from(&self, from: Offset, now_ms: i64) -> Option<Offset> {
         let (start, end) = (self.start_offset, self.lasting_offset());
@@ -225,9 +221,9 @@ impl Group {
         ((former..start).contains(&from) && start < end && now_ms < until_ms).then_some(start)
     }
 
-    /// What trimming to `start` makes of [`Group::settled`]: entries that end before `start` count as settled, since they never
-    /// will be otherwise; and where nothing settled is left, what grows next is a new segment. `None` if the log starts
-    /// there or later already.
+    /// Returns the flush position after a trim to `start`, or `None` if the log already starts there or later.
+    ///
+    /// Entries that end before `start` count as flushed, since they will never be written. If no flushed data remains, the next flush starts a new segment.
     #[must_use]
     pub fn trimmed(&self, start: Offset) -> Option<Settled> {
         if start <= self.start_offset {
@@ -246,7 +242,7 @@ impl Group {
         Some(Settled { segment: None, ..settled })
     }
 
-    /// Forgets offsets before `start`, as far as names go; memory goes with [`Tail::trim`] once that is synced.
+    /// Advances the log start offset. [`Tail::trim`] frees the memory once the trim is synced.
     pub fn apply_trim(&mut self, start: Offset, settled: Settled) -> Result<(), FormatError> {
         let inside = start > self.start_offset && start <= self.end_offset;
         if !inside || settled.index < self.settled.index || settled.index > self.last_index || settled.next_offset > self.end_offset {
@@ -267,8 +263,9 @@ impl Group {
         Ok(())
     }
 
-    /// A snapshot takes the place of all that the replica has: this is the group from here on, all of it settled and committed. An error if
-    /// that cannot be. What readers see stays what it was until [`Group::installed`], or until it is read again at a start.
+    /// Replaces the replica's state with a snapshot, all of it flushed and committed. Fails if the snapshot contradicts the current state.
+    ///
+    /// The high watermark does not advance until [`Group::installed`] or recovery.
     pub fn apply_install(&mut self, new: Self) -> Result<Moved, FormatError> {
         let id = self.id;
         let wrong = |what: String| Err(FormatError::Shape { what: format!("group {id} as of entry {}: {what}", new.last_index) });
@@ -304,7 +301,7 @@ impl Group {
         Ok(moved)
     }
 
-    /// The note about a snapshot is synced.
+    /// Makes an installed snapshot readable once its control frame is synced.
     pub fn installed(&mut self) {
         if self.synced_index < self.settled.index {
             (self.synced_index, self.synced_offset) = (self.settled.index, self.settled.next_offset);
@@ -312,9 +309,9 @@ impl Group {
         self.noted = self.noted.max(self.settled.segment.map(|s| s.base_offset));
     }
 
-    /// Takes note that entries are in synced segments. An error if that cannot be.
+    /// Advances the flush position. Fails if the new position is out of range.
     pub fn apply_settled(&mut self, settled: Settled) -> Result<(), FormatError> {
-        // Where an empty segment was begun, nothing else has changed.
+        // A roll to an empty segment changes only the segment.
         let begun = |new: Settled| new.segment.map(|s| s.base_offset) > self.settled.segment.map(|s| s.base_offset);
         let follows =
             settled.index > self.settled.index || (Settled { segment: self.settled.segment, ..settled } == self.settled && begun(settled));
@@ -330,20 +327,20 @@ impl Group {
         Ok(())
     }
 
-    /// Entries up to `index` are settled for good: they may leave memory.
+    /// Makes the durably flushed entries up to `index` evictable.
     pub fn release(&mut self, index: Index) -> Moved {
         self.tail.release(index)
     }
 
-    /// Everything appended is synced: what recovery has read.
+    /// Marks all entries as synced, after recovery has read them.
     pub fn sync_all(&mut self) {
         self.noted = self.settled.segment.map(|s| s.base_offset);
         self.synced_index = self.last_index;
         self.synced_offset = self.end_offset;
-        // What is settled was committed, whether the journal heard of that or not.
+        // Flushed entries are committed, even if the journal has no record of that.
         let committed = self.replica.as_ref().map_or(self.last_index, |replica| replica.hard.commit);
         self.commit(committed.max(self.settled.index));
-        // And so was what holds the first offset retained: nothing is trimmed before it is committed.
+        // So is the entry at the log start offset: only committed entries are trimmed.
         if self.lasting_offset() < self.start_offset
             && let Some(first) = self.tail.ending_from(self.start_offset)
         {
@@ -351,13 +348,13 @@ impl Group {
         }
     }
 
-    /// Bytes that could be settled now, at most: those of synced and of unsynced entries alike.
+    /// Returns the unflushed bytes, synced or not.
     #[must_use]
     pub fn unsettled_bytes(&self) -> usize {
         self.tail.unsettled_bytes()
     }
 
-    /// Whether its numbers can be: nothing is behind the end, and no count can overflow for as long as anybody appends.
+    /// Checks that no position is past the log end and that the counters are far from overflow.
     pub fn sound(&self) -> Result<(), FormatError> {
         let bound = i64::MAX as u64;
         let wrong = if self.start_offset > self.end_offset {
@@ -376,7 +373,7 @@ impl Group {
         Err(FormatError::Shape { what: format!("group {} {wrong}", self.id) })
     }
 
-    /// Everything that must hold.
+    /// Asserts the invariants.
     pub fn check(&self) {
         self.sound().expect("what the disk says was checked when it was read, so this is our own mistake");
         assert!(self.synced_index <= self.last_index && self.synced_offset <= self.end_offset, "group {} synced past its end", self.id);

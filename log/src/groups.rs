@@ -1,9 +1,8 @@
-//! All groups of a journal home, and the accounts over them. Pure.
+//! The groups of a log directory, with memory and journal file accounting. No I/O.
 //!
-//! - `needed` knows for every group with unsettled entries the journal file of the oldest: files before the first of these
-//!   can be recycled, and the groups that hold them back are found without looking at the others.
-//! - `cache` remembers in which order entries were settled: the oldest leave memory first.
-//! - `ready` holds the groups that have enough to be settled, in the order in which they came to have it.
+//! - `needed` holds, per group, the journal file of its oldest unflushed entry. Earlier files can be recycled, and the groups that pin a file are found without a scan.
+//! - `cache` holds the order in which entries were flushed; the oldest are evicted first.
+//! - `ready` is the FIFO queue of groups that have reached their flush threshold.
 
 use crate::{
     deadlines::{Deadlines, NEVER},
@@ -20,29 +19,29 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
 };
 
-/// See the module.
+/// All groups of a log directory, with their memory use, pinned journal files and deadlines.
 #[derive(Debug, Default)]
 pub struct Groups {
-    /// Each is looked at several times for every entry: where there are thousands, a tree would be in no cache.
+    /// A hash map, because each entry needs several lookups and a tree of thousands of groups misses the CPU cache.
     groups: FxHashMap<GroupId, Box<Group>>,
     needed: BTreeSet<(u64, GroupId)>,
     needed_of: BTreeMap<GroupId, u64>,
     cache: VecDeque<(GroupId, Index)>,
     ready: VecDeque<GroupId>,
-    /// Files of entries that are gone, until the note about it is synced: how many such notes there are.
+    /// Pin counts of journal files that hold removed entries whose removal is not yet synced.
     held: BTreeMap<u64, usize>,
     unsettled_bytes: usize,
     cached_bytes: usize,
-    /// When retention looks at which group.
+    /// Next retention check of each group.
     retention: Deadlines,
-    /// When compaction does.
+    /// Next compaction check of each group.
     compaction: Deadlines,
-    /// See [`enough`].
+    /// Seed for `flush_threshold`.
     node_id: u64,
 }
 
 impl Groups {
-    /// What recovery has read on this node, at this time.
+    /// Builds the collection from recovered groups.
     #[must_use]
     pub fn new(groups: BTreeMap<GroupId, Group>, node_id: u64, now_ms: i64) -> Self {
         let ids: Vec<GroupId> = groups.keys().copied().collect();
@@ -70,7 +69,7 @@ impl Groups {
         self.groups.get(&id).map(|group| &**group)
     }
 
-    /// A group, to change what has no account here.
+    /// Returns a group for changes that do not affect the accounting.
     pub fn get_mut(&mut self, id: GroupId) -> Option<&mut Group> {
         self.groups.get_mut(&id).map(|group| &mut **group)
     }
@@ -88,7 +87,7 @@ impl Groups {
         ids
     }
 
-    /// How many there are.
+    /// Returns the number of groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.groups.len()
@@ -100,13 +99,13 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    /// Memory of unsettled entries.
+    /// Returns the memory used by unflushed entries.
     #[must_use]
     pub fn unsettled_bytes(&self) -> usize {
         self.unsettled_bytes
     }
 
-    /// Memory of settled entries.
+    /// Returns the memory used by cached, flushed entries.
     #[must_use]
     pub fn cached_bytes(&self) -> usize {
         self.cached_bytes
@@ -117,7 +116,7 @@ impl Groups {
         self.groups.insert(group.id, Box::new(group));
     }
 
-    /// Takes a group away. The journal files that hold its entries stay needed until [`Groups::forget`].
+    /// Removes a group. Its journal files stay pinned until [`Groups::forget`].
     pub fn remove(&mut self, id: GroupId) -> Option<Group> {
         let mut group = self.groups.remove(&id)?;
         self.retention.set(id, &mut group.retain_at_ms, NEVER);
@@ -127,7 +126,7 @@ impl Groups {
         Some(*group)
     }
 
-    /// Nothing of a removed group is needed any more.
+    /// Unpins the journal files of a removed group.
     pub fn forget(&mut self, id: GroupId) {
         if let Some(file) = self.needed_of.remove(&id) {
             self.needed.remove(&(file, id));
@@ -154,7 +153,7 @@ impl Groups {
         Some(group)
     }
 
-    /// The oldest journal file that holds entries which a start would need.
+    /// Returns the oldest journal file with entries that recovery would need.
     #[must_use]
     pub fn needed_file(&self) -> Option<u64> {
         let unsettled = self.needed.first().map(|(file, _)| *file);
@@ -162,13 +161,14 @@ impl Groups {
         unsettled.into_iter().chain(held).min()
     }
 
-    /// Groups with unsettled entries, those that hold back the oldest journal file first.
+    /// Returns the groups with unflushed entries, ordered by the journal file they pin, oldest first.
     pub fn by_need(&self) -> impl Iterator<Item = (u64, GroupId)> {
         self.needed.iter().copied()
     }
 
-    /// Groups that have something to settle, `n` of them at most, those with the most first. One whose last settling is not noted yet is none of them:
-    /// what it seems to have is settled. Looks at all groups with unsettled entries.
+    /// Returns up to `n` flushable groups, largest first.
+    ///
+    /// Skips groups whose last `Flushed` frame is not yet synced, because their size still includes flushed entries. Scans all groups with unflushed entries.
     #[must_use]
     pub fn largest(&self, n: usize) -> Vec<GroupId> {
         let has_more =
@@ -183,7 +183,7 @@ impl Groups {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Entries up to `index` are settled, and the note about it, which names the segment from offset `segment` on, is synced.
+    /// Releases entries up to `index` once their `Flushed` frame is synced. `segment` is the base offset of the segment that the frame names.
     pub fn release(&mut self, id: GroupId, index: Index, segment: Offset) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.noted = Some(segment);
@@ -202,20 +202,19 @@ impl Groups {
         self.refile(id);
     }
 
-    /// Entries before `start` are gone, and the note about it is synced.
+    /// Frees entries before `start` once the `Trim` frame is synced.
     pub fn trim(&mut self, id: GroupId, start: Offset) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        // What was committed since and has no records is not settled yet: it stays, or a start would look for it in vain.
+        // Keep unflushed Raft entries committed since the trim: recovery expects them.
         let moved = group.tail.trim(start, group.settled.index);
         self.account(moved);
         self.refile(id);
     }
 
-    /// Entries of a replica are gone, of which the oldest that was not settled lies in the journal file `file`: it is needed until
-    /// [`Groups::let_go`], once the note about it is synced.
+    /// Truncates a replica's log and pins `file`, the journal file of the oldest removed entry. Call `unpin` once the `Truncate` frame is synced.
     ///
     /// # Panics
-    /// If it was not the group that said what becomes of it.
+    /// If the truncation was not computed from the group's current state.
     pub fn truncate(&mut self, id: GroupId, gone: &Truncation, file: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let moved = group.apply_truncation(gone).expect("the group itself has said what becomes of it");
@@ -224,11 +223,10 @@ impl Groups {
         self.refile(id);
     }
 
-    /// A snapshot takes the place of all that a replica has. The journal file of the oldest entry that was not settled, if there is one, is needed
-    /// until [`Groups::let_go`], once the note about it is synced.
+    /// Replaces a replica's state with a snapshot and pins `file`, the journal file of its oldest unflushed entry, if any. Call `unpin` once the `Install` frame is synced.
     ///
     /// # Panics
-    /// If it does not follow from what the group is: the caller has made it so.
+    /// If `new` is not a valid successor of the group's state.
     pub fn install(&mut self, id: GroupId, new: Group, file: Option<u64>) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let moved = group.apply_install(new).expect("it was made from what the group is");
@@ -239,12 +237,12 @@ impl Groups {
         self.refile(id);
     }
 
-    /// The note about that is synced; how far readers see, if that is further than before.
+    /// Handles the sync of an `Install` frame. Returns the high watermark if it advanced.
     pub fn installed(&mut self, id: GroupId, settle_bytes: usize) -> Option<Offset> {
         self.advance(id, settle_bytes, Group::installed)
     }
 
-    /// A file that [`Groups::truncate`] or [`Groups::install`] was given is not needed for that any more.
+    /// Releases a pin taken by [`Groups::truncate`] or [`Groups::install`].
     pub fn let_go(&mut self, file: u64) {
         if let Some(held) = self.held.get_mut(&file) {
             *held -= 1;
@@ -254,13 +252,12 @@ impl Groups {
         }
     }
 
-    /// Entries of a replica up to `index` are committed; how far readers see, if that is further than before. The group is ready for the
-    /// settler once it has `settle_bytes` unsettled.
+    /// Commits a replica's entries up to `index` and queues the group if it has reached its flush threshold. Returns the high watermark if it advanced.
     pub fn commit(&mut self, id: GroupId, index: Index, settle_bytes: usize) -> Option<Offset> {
         self.advance(id, settle_bytes, |group| group.commit(index))
     }
 
-    /// Drops settled entries, the oldest first, until at most `bytes` of them are left.
+    /// Evicts flushed entries, oldest first, until at most `bytes` remain cached.
     pub fn evict_to(&mut self, bytes: usize) {
         while self.cached_bytes > bytes {
             let Some((id, index)) = self.cache.pop_front() else { break };
@@ -271,18 +268,17 @@ impl Groups {
         }
     }
 
-    /// Entries are synced; how far readers see, if that is further than before. The group is ready for the settler once it has
-    /// `settle_bytes` unsettled.
+    /// Marks entries as synced and queues the group if it has reached its flush threshold. Returns the high watermark if it advanced.
     pub(crate) fn synced(&mut self, touched: &Touched, settle_bytes: usize) -> Option<Offset> {
         self.advance(touched.group, settle_bytes, |group| {
-            // If some of it is gone since, what came in its place is in a flush behind this one.
+            // After a truncation the replacement entries are in a later journal commit.
             if touched.life == group.life() {
                 (group.synced_index, group.synced_offset) = (touched.index, touched.end);
             }
         })
     }
 
-    /// See [`Groups::synced`] and [`Groups::commit`].
+    /// Applies `change`, schedules flush and compaction, and returns the high watermark if it advanced.
     fn advance(&mut self, id: GroupId, settle_bytes: usize, change: impl FnOnce(&mut Group)) -> Option<Offset> {
         let group = self.groups.get_mut(&id)?;
         let before = group.lasting_offset();
@@ -304,7 +300,7 @@ impl Groups {
         (now > before).then_some(now)
     }
 
-    /// The time has become certain. Entries that arrived before count as arrived now, and retention looks at all groups again, whose deadlines were by the local clock.
+    /// Handles the clock becoming trusted. Earlier entries count as arriving now, and retention is rescheduled because its deadlines used the local clock.
     pub fn begin_time(&mut self, now_ms: i64) {
         for id in self.ids() {
             if let Some(g) = self.get_mut(id) {
@@ -315,14 +311,14 @@ impl Groups {
         }
     }
 
-    /// Has retention look at a group at this time, or before.
+    /// Schedules a retention check no later than `at_ms`.
     pub fn retain_by(&mut self, id: GroupId, at_ms: i64) {
         if let Some(group) = self.groups.get_mut(&id) {
             self.retention.no_later(id, &mut group.retain_at_ms, at_ms);
         }
     }
 
-    /// A group that retention is to look at. It has no deadline from here on.
+    /// Returns a group that is due for retention and clears its deadline.
     pub fn next_retention(&mut self, now_ms: i64) -> Option<GroupId> {
         let id = self.retention.due(now_ms)?;
         let group = self.groups.get_mut(&id).expect("the deadline of a group goes with it");
@@ -330,14 +326,14 @@ impl Groups {
         Some(id)
     }
 
-    /// Has compaction look at a group at this time, or before.
+    /// Schedules a compaction check no later than `at_ms`.
     pub fn compact_by(&mut self, id: GroupId, at_ms: i64) {
         if let Some(group) = self.groups.get_mut(&id) {
             self.compaction.no_later(id, &mut group.compact_at_ms, at_ms);
         }
     }
 
-    /// A group that compaction is to look at. It has no deadline from here on.
+    /// Returns a group that is due for compaction and clears its deadline.
     pub fn next_compaction(&mut self, now_ms: i64) -> Option<GroupId> {
         let id = self.compaction.due(now_ms)?;
         let group = self.groups.get_mut(&id).expect("the deadline of a group goes with it");
@@ -362,7 +358,7 @@ impl Groups {
         !self.ready.is_empty()
     }
 
-    /// Committed and synced entries of a group up to `upto` that are not settled, from the oldest on.
+    /// Returns a group's committed, synced and unflushed entries up to `upto`, oldest first.
     #[must_use]
     pub fn settleable(&self, id: GroupId, upto: Index, bytes_max: usize) -> Vec<TailEntry> {
         self.groups
@@ -392,7 +388,7 @@ impl Groups {
         }
     }
 
-    /// Everything that must hold.
+    /// Asserts the invariants.
     pub fn check(&self) {
         let sum = |f: fn(&Group) -> usize| self.iter().map(f).sum::<usize>();
         assert!(sum(|g| g.tail.unsettled_bytes()) == self.unsettled_bytes, "unsettled bytes are miscounted");
@@ -413,8 +409,9 @@ impl Groups {
     }
 }
 
-/// Unsettled bytes with which a group is settled: between half of `settle_bytes` and all, each time and on each node another part. Groups that grow alike would
-/// else be settled all at once, and what is served meanwhile would wait; and replicas of one group, so that no majority of them would be free of it.
+/// Returns a group's flush threshold, between half and all of `threshold_bytes`.
+///
+/// The jitter varies by group, flush and node. Without it, groups that grow at the same rate would flush together and delay requests, and so would a majority of one group's replicas.
 fn enough(node_id: u64, id: GroupId, settled: Index, settle_bytes: usize) -> usize {
     let (one, other) = (0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9);
     let mixed = (id.0.rotate_left(32) ^ settled.0).wrapping_mul(one) ^ node_id.wrapping_mul(other);

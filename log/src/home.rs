@@ -1,4 +1,4 @@
-//! What the tasks of one journal home share.
+//! State shared by the tasks of one log directory.
 
 use crate::{
     config::LogConfig,
@@ -29,20 +29,20 @@ use tokio::sync::Notify;
 
 type OnAdvance = Rc<dyn Fn(&[Advance])>;
 
-/// By what retention goes. See [`crate::Log::set_retention_rules`].
+/// Clock and per-group authority for retention. See [`crate::Log::set_retention_rules`].
 struct RetentionRules {
     clock_ms: Box<dyn Fn() -> Option<i64>>,
     decides: Box<dyn Fn(GroupId) -> bool>,
 }
 
-/// See the module.
+/// An open log directory: the journal, groups and segment store shared by its tasks.
 pub(crate) struct Home<R: Rt> {
     pub(crate) rt: R,
     pub(crate) dir: PathBuf,
     pub(crate) journal: Journal<R>,
     pub(crate) groups: RefCell<Groups>,
     pub(crate) store: Rc<Store<R>>,
-    /// Something may be worth settling.
+    /// Wakes the flusher.
     pub(crate) settle: Notify,
     room: Notify,
     pub(crate) producers: RoomQueue,
@@ -50,7 +50,7 @@ pub(crate) struct Home<R: Rt> {
     retention_rules: RefCell<Option<Rc<RetentionRules>>>,
     tasks: Cell<usize>,
     task_ended: Notify,
-    /// Tasks that sleep wake early for this.
+    /// Wakes sleeping tasks on close.
     pub(crate) closing: Notify,
 }
 
@@ -77,7 +77,7 @@ impl<R: Rt> Home<R> {
         &self.journal.config
     }
 
-    /// Starts a task that [`Home::join`] waits for.
+    /// Spawns a task that `join` waits for.
     pub(crate) fn start(self: &Rc<Self>, name: &'static str, share: Share, task: impl Future<Output = ()> + 'static) {
         let home = self.clone();
         self.tasks.set(self.tasks.get() + 1);
@@ -104,7 +104,7 @@ impl<R: Rt> Home<R> {
         state.closing || state.stopped.is_some()
     }
 
-    /// Something broke that must not be worked around.
+    /// Stops the journal and halts the node after an unrecoverable error.
     pub(crate) fn fail(&self, why: &str) -> ! {
         self.journal.stop(why);
         self.rt.halt(why)
@@ -114,19 +114,19 @@ impl<R: Rt> Home<R> {
         self.retention_rules.replace(Some(Rc::new(RetentionRules { clock_ms, decides })));
     }
 
-    /// The time by which ages are judged, in milliseconds since 1970; `None` while it is not certain.
+    /// Returns the retention clock in Unix milliseconds; `None` while it is not trusted.
     pub(crate) fn clock_ms(&self) -> Option<i64> {
         let rules = self.retention_rules.borrow().clone();
         rules.map_or_else(|| Some(self.rt.wall_ms()), |rules| (rules.clock_ms)())
     }
 
-    /// When an entry arrives, by the clock that judges its age later; `local_ms` is the local clock. It is [`UNKNOWN_MS`] while the time is not certain.
+    /// Returns an entry's arrival time on the retention clock, or [`UNKNOWN_MS`] while that is not trusted. Falls back to `local_ms` if no clock is set.
     pub(crate) fn arrival_ms(&self, local_ms: i64) -> i64 {
         let rules = self.retention_rules.borrow().clone();
         rules.map_or(local_ms, |rules| (rules.clock_ms)().unwrap_or(UNKNOWN_MS))
     }
 
-    /// Whether retention removes records of this group here.
+    /// Whether this node applies retention to the group.
     pub(crate) fn decides_retention(&self, group: GroupId) -> bool {
         let rules = self.retention_rules.borrow().clone();
         rules.is_none_or(|rules| (rules.decides)(group))
@@ -143,7 +143,7 @@ impl<R: Rt> Home<R> {
         }
     }
 
-    /// A flush is synced; `notes` if it said something about settled, trimmed or dropped entries.
+    /// Wakes tasks after a journal commit. `released` is set if the commit recorded flushed, trimmed or dropped entries.
     pub(crate) fn after_flush(&self, notes: bool) {
         if notes || self.pressure().is_any() || self.groups.borrow().has_ready() {
             self.settle.notify_one();
@@ -154,7 +154,7 @@ impl<R: Rt> Home<R> {
         self.room_changed();
     }
 
-    /// Whether something must be settled though no group has much.
+    /// Returns the reasons to flush groups below their threshold.
     pub(crate) fn pressure(&self) -> Pressure {
         let config = self.config();
         Pressure {
@@ -163,12 +163,12 @@ impl<R: Rt> Home<R> {
         }
     }
 
-    /// Whether another batch of the largest size would be taken.
+    /// Whether a batch of the maximum size would be accepted.
     pub(crate) fn has_room(&self) -> bool {
         self.has_room_behind(0, 0)
     }
 
-    /// Whether one would be taken behind so many more entries, of `bytes` in all.
+    /// Whether a batch of the maximum size would be accepted after `entries` more entries totalling `bytes`.
     pub(crate) fn has_room_behind(&self, entries: usize, bytes: usize) -> bool {
         let config = self.config();
         let spare = config.entry_bytes_max().min(config.tail_bytes_max / 4);
@@ -191,12 +191,12 @@ impl<R: Rt> Home<R> {
         }
     }
 
-    /// Puts a note into the journal.
+    /// Appends a control frame to the journal.
     pub(crate) fn note(&self, class: Class, kind: FrameKind, group: GroupId, payload: &[u8], then: Option<Then>) -> Result<Lsn> {
         self.note_with(class, FrameHead::note(kind, group), payload, then)
     }
 
-    /// The same, with this head.
+    /// Appends a control frame with the given head.
     pub(crate) fn note_with(&self, class: Class, head: FrameHead, payload: &[u8], then: Option<Then>) -> Result<Lsn> {
         if self.journal.state.borrow().closing {
             return Err(LogError::Stopped { why: "closing".into() });
@@ -227,7 +227,7 @@ impl<R: Rt> Home<R> {
         Ok(lsn)
     }
 
-    /// Puts the note that entries are in synced segments. False if the group is gone, or a trim has overtaken it.
+    /// Records in the journal that entries are in synced segments. Returns false if the group was dropped or trimmed past them.
     pub(crate) fn note_settled(&self, group: GroupId, settled: Settled) -> Result<bool> {
         if self.groups.borrow().get(group).is_none_or(|g| settled.index <= g.settled.index) {
             return Ok(false);
@@ -242,7 +242,7 @@ impl<R: Rt> Home<R> {
         Ok(true)
     }
 
-    /// Puts the note that an empty segment was begun behind `before`, which was all that was settled. `None` if a trim has overtaken it.
+    /// Records in the journal that an empty segment starts at the flush position `before`. Returns `None` if a trim has changed that position.
     pub(crate) fn note_rolled(&self, group: GroupId, before: Settled, segment: SegmentMark) -> Result<Option<Lsn>> {
         if self.groups.borrow().get(group).is_none_or(|g| g.settled != before) {
             return Ok(None);
@@ -275,7 +275,7 @@ impl<R: Rt> Home<R> {
         self.join(0).await;
     }
 
-    /// Sleeps, but not past the close.
+    /// Sleeps, waking early if the log closes.
     pub(crate) async fn nap(&self, how_long: Duration) {
         let closing = self.closing.notified();
         if !self.stopping() {
@@ -283,7 +283,7 @@ impl<R: Rt> Home<R> {
         }
     }
 
-    /// Looks at the free space of the disk: appends are refused while it is below the reserve.
+    /// Refreshes the free disk space. Appends are rejected while it is below the reserve.
     pub(crate) async fn note_space(&self) {
         let reserve = self.config().disk_reserve_bytes;
         let Ok(space) = self.rt.space(&self.dir).await else { return };
@@ -304,7 +304,7 @@ impl<R: Rt> Home<R> {
         }
     }
 
-    /// Refuses to use `bytes` more of the disk if less than `reserve` would be left.
+    /// Fails if using `bytes` more of the disk would leave less than `reserve`.
     pub(crate) async fn refuse_if_short(&self, bytes: u64, reserve: u64) -> Result<()> {
         let space = self.rt.space(&self.dir).await?;
         if space.free < bytes + reserve {
@@ -314,12 +314,12 @@ impl<R: Rt> Home<R> {
     }
 }
 
-/// Why entries are settled early, if they are.
+/// Reasons to flush early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pressure {
     /// The tail takes too much memory.
     pub(crate) memory: bool,
-    /// The oldest journal file is wanted back.
+    /// Too many journal files are live; the oldest should be freed.
     pub(crate) files: bool,
 }
 
@@ -330,7 +330,7 @@ impl Pressure {
 }
 
 impl LogError {
-    /// Whether space on the disk is all that is missing.
+    /// Whether the error is caused by a lack of disk space.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         match self {

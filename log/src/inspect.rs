@@ -1,5 +1,6 @@
-//! Any of our files, told to people. Works on plain bytes, so that a stopped node's files can be looked at with nothing
-//! running. Damage is told, not hidden, and the walk goes on behind it where it can.
+//! Human-readable dumps of journal and segment files.
+//!
+//! Works on raw bytes, so it needs no running node. Reports corruption and continues past it where possible.
 
 use crate::{
     journal::checkpoint::decode_group,
@@ -60,7 +61,7 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
         };
         let follows = last.is_none_or(|(before, crc)| header.flush_seq == before.flush_seq + 1 && header.prev_crc == crc);
         match skipped.take() {
-            // Older flushes behind newer ones are what a crash has cut.
+            // An older commit after a newer one was discarded by crash recovery.
             Some(_) if last.is_some_and(|(before, _)| header.flush_seq <= before.flush_seq) => {}
             Some(from) => {
                 let _ = writeln!(
@@ -82,7 +83,7 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
     out
 }
 
-/// One flush; how many bytes to go on.
+/// Describes one commit and returns the number of bytes to advance.
 fn describe_flush(out: &mut String, header: &FlushHeader, bytes: &[u8], entries_too: bool) -> usize {
     let what = if header.frames == 0 {
         "mark of the flush before".to_owned()

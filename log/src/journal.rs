@@ -5,13 +5,21 @@
 //!             (fills up)     (in order)        (one at a time)
 //! ```
 //!
-//! A gather is given its file and position when it is begun, so the checkpoint of a new file is taken at exactly the frame
-//! where the file begins, long before the file is written. Files that gathers will need are prepared ahead;
-//! when none is, appends are refused and notes about settling still find the reserve at the end.
+//! A journal batch gets its file and position when it is opened. The checkpoint of a new file is therefore taken exactly at the frame where the file begins, long before it is written. Files are prepared in advance. If none is ready, appends are rejected, while control frames (all frames other than entries) that record flushes can still use the reserve.
 //!
-//! In reading order: [`mod@format`] the bytes · [`sector`] what each 512 of them say · [`walk`] torn or rotten · [`checkpoint`] groups as bytes · [`layout`] what fits where ·
-//! [`gather`] a flush in the making · [`company`] whether it waits for more · [`mod@file`] files by name · [`writer`] group commit · [`prepare`] files ahead of need ·
-//! [`replay`] frames to groups · [`recovery`] all of it at start · [`waiters`] who waits for which sync.
+//! - [`mod@format`]: on-disk layout
+//! - [`sector`]: checksum and stamp of each 512-byte sector
+//! - [`walk`]: distinguishing torn writes from corruption
+//! - [`checkpoint`]: encoding of group state
+//! - `layout`: space accounting
+//! - `batch`: assembling a commit
+//! - `commit_delay`: waiting for more appends
+//! - [`mod@file`]: file names and lifecycle
+//! - `writer`: group commit
+//! - `prepare`: preallocating and recycling files
+//! - [`replay`]: rebuilding groups from frames
+//! - [`recovery`]: reading the journal at startup
+//! - `waiters`: tasks waiting for a sync
 
 pub mod checkpoint;
 pub(crate) mod company;
@@ -50,36 +58,36 @@ use std::{
 use tokio::sync::Notify;
 use waiters::Waiters;
 
-/// Memory that the disk writes from.
+/// I/O buffer type of the runtime.
 pub(crate) type Buf<R> = <<R as Rt>::File as File>::Buf;
 
-/// A file that holds flushes.
+/// A journal file that holds commits.
 pub(crate) struct Live<R: Rt> {
     pub(crate) file: Rc<JournalFile<R>>,
     /// Whether its checkpoint is complete and synced: recovery may begin with it.
     pub(crate) checkpointed: bool,
 }
 
-/// See the module.
+/// Write-ahead log shared by all groups of a log directory.
 pub(crate) struct Journal<R: Rt> {
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
     pub(crate) state: RefCell<State<R>>,
-    /// Something to write, or to stop for.
+    /// Wakes the writer to write or stop.
     pub(crate) work: Notify,
     /// Files may be needed, or may have become free.
     pub(crate) files: Notify,
-    /// A flush ended and nothing followed it.
+    /// Signalled when a commit finishes and no other is pending.
     pub(crate) quiet: Notify,
-    /// Everybody has come whom a flush may wait for.
+    /// Signalled when all appends that the commit delay waits for have arrived.
     pub(crate) together: Notify,
 }
 
-/// What changes.
+/// Mutable state of the journal.
 pub(crate) struct State<R: Rt> {
     pub(crate) open: Option<Gather<Buf<R>>>,
     pub(crate) sealed: VecDeque<Gather<Buf<R>>>,
-    /// Where the next gather begins.
+    /// File in which the next batch starts, at `position`.
     pub(crate) file_seq: u64,
     pub(crate) position: u64,
     pub(crate) file_len: u64,
@@ -88,30 +96,30 @@ pub(crate) struct State<R: Rt> {
     pub(crate) prepared: VecDeque<Rc<JournalFile<R>>>,
     pub(crate) spares: BTreeSet<u64>,
     pub(crate) next_file_seq: u64,
-    /// Number of the next flush, and the header crc of the one before.
+    /// Sequence number of the next commit; `prev_crc` is the header CRC of the previous one.
     pub(crate) flush_seq: u64,
     pub(crate) prev_crc: u32,
-    /// Stamps for flushes to come.
+    /// Source of sector stamps for future commits.
     pub(crate) stamps: Stamps,
     pub(crate) last_lsn: Lsn,
     pub(crate) synced_lsn: Lsn,
-    /// Counts gathers, so that a group knows in which one it was noted.
+    /// Batch counter, used to detect whether the open batch has already touched a group.
     pub(crate) gather_no: u64,
     pub(crate) unsynced_bytes: usize,
-    /// Bytes on disk of the last checkpoint: what the next file loses to one.
+    /// On-disk size of the last checkpoint, as an estimate for the next one.
     pub(crate) checkpoint_bytes: u64,
-    /// Capacity of the next gather's memory, from the size of the last one.
+    /// Buffer size hint for the next batch: the size of the last one.
     pub(crate) capacity_hint: usize,
     pub(crate) waiters: Waiters,
     pub(crate) company: Company,
-    /// A mark for the last flush is wanted.
+    /// Whether a sync marker for the last commit is due.
     pub(crate) mark_wanted: bool,
-    /// The last flush written was a mark, or nothing needs one.
+    /// Whether the last commit was a sync marker or needs none.
     pub(crate) marked: bool,
     pub(crate) closing: bool,
-    /// No tasks but the writer run any more.
+    /// Reason the journal stopped, if it has.
     pub(crate) stopped: Option<String>,
-    /// Free bytes of the disk when last looked at, if that was too little.
+    /// Free disk bytes at the last check, if below the reserve.
     pub(crate) disk_low: Option<u64>,
     pub(crate) stats: LogStats,
 }
@@ -128,7 +136,7 @@ impl<R: Rt> State<R> {
         Layout { position: self.position, file_len: self.file_len, prepared, reserve: config.control_reserve_bytes(), extra }
     }
 
-    /// Ends the open gather: what comes next goes behind it.
+    /// Seals the open batch and advances the write position past it.
     pub(crate) fn seal(&mut self) {
         if let Some(gather) = self.open.take() {
             self.position = gather.position + gather.disk_len();
@@ -142,7 +150,7 @@ impl<R: Rt> State<R> {
         self.begin_in(capacity.max(flush_disk_len(need) as usize).next_multiple_of(BLOCK_BYTES));
     }
 
-    /// Begins a gather in memory of `capacity` bytes.
+    /// Opens a batch with a buffer of `capacity` bytes.
     pub(crate) fn begin_in(&mut self, capacity: usize) {
         let live = self.live.back().expect("a journal has a live file from the moment it is opened");
         let buf = live.file.file.buf(capacity);
@@ -151,7 +159,7 @@ impl<R: Rt> State<R> {
         self.open = Some(Gather::new(buf, seal, self.file_seq, self.position, self.last_lsn));
     }
 
-    /// Makes the next prepared file the one that gathers go to. Its checkpoint comes first.
+    /// Switches to the next prepared file and starts it with the checkpoint.
     fn roll(&mut self, checkpoint: Vec<(FrameHead, Vec<u8>)>, config: &LogConfig) {
         let file = self.prepared.pop_front().expect("the layout said that a file is prepared");
         self.file_seq = file.header.file_seq;
@@ -174,7 +182,7 @@ impl<R: Rt> State<R> {
             open.then.push(Then::Checkpointed(file_seq));
         }
         self.checkpoint_bytes = self.open.as_ref().map_or(self.position, |open| open.position + open.disk_len()) - FIRST_FLUSH;
-        // What follows may share the checkpoint's last flush.
+        // Later frames may share the checkpoint's last commit.
     }
 
     fn put_frame(&mut self, head: &FrameHead, payload: &[u8], lsn: Lsn) {
@@ -190,8 +198,9 @@ impl<R: Rt> State<R> {
 }
 
 impl<R: Rt> Journal<R> {
-    /// Makes sure that a frame with `payload_len` bytes of payload can be put next; rolls into the next file if need be, for which
-    /// `checkpoint` gives the groups as they are before the frame. Refused, nothing has changed.
+    /// Reserves space for the next frame, with `payload_len` bytes of payload. Changes nothing on error.
+    ///
+    /// Rolls to the next file if necessary; `checkpoint` then supplies the state of the groups before the frame.
     pub(crate) fn make_room(&self, payload_len: usize, class: Class, checkpoint: impl FnOnce() -> Vec<(FrameHead, Vec<u8>)>) -> Result<()> {
         let mut state = self.state.borrow_mut();
         let state = &mut *state;
@@ -206,7 +215,7 @@ impl<R: Rt> Journal<R> {
                 return Ok(());
             }
         }
-        // What is open would be sealed: look at what comes behind it.
+        // The open batch would be sealed, so check the space after it.
         let position = state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
         match (Layout { position, ..layout }).fit(flush_disk_len(need), class) {
             Fit::Here => {
@@ -252,7 +261,7 @@ impl<R: Rt> Journal<R> {
         }
     }
 
-    /// Puts a frame into the open gather. Room was made for it just before.
+    /// Adds a frame to the open batch. The caller has just called `reserve`.
     pub(crate) fn put(&self, head: &FrameHead, payload: &[u8], then: Option<Then>) -> Lsn {
         let mut state = self.state.borrow_mut();
         let lsn = state.last_lsn.next();
@@ -266,7 +275,7 @@ impl<R: Rt> Journal<R> {
         lsn
     }
 
-    /// Accounts for an entry that was just put. `slot` is where its group was noted last, and is renewed.
+    /// Accounts for the entry just added and updates `slot`, the group's position in the batch.
     pub(crate) fn touch(&self, touched: Touched, bytes: usize, slot: &mut (u64, usize)) {
         let mut state = self.state.borrow_mut();
         state.unsynced_bytes += bytes;
@@ -288,7 +297,7 @@ impl<R: Rt> Journal<R> {
         self.state.borrow().file_seq
     }
 
-    /// Whether an entry of the largest size would find room behind so many more, of `bytes` in all, as far as the journal is concerned.
+    /// Whether the journal could take an entry of the maximum size after `entries` more entries totalling `bytes`.
     pub(crate) fn room_behind(&self, entries: usize, bytes: usize) -> bool {
         let state = self.state.borrow();
         let layout = state.layout(&self.config);
@@ -300,12 +309,12 @@ impl<R: Rt> Journal<R> {
                 && (Layout { position, ..layout }).fit(need, Class::Entry) != Fit::No)
     }
 
-    /// Begins the first file of a new journal, with the checkpoint of no group.
+    /// Starts the first file of a new journal with an empty checkpoint.
     pub(crate) fn begin_first(&self, checkpoint: Vec<(FrameHead, Vec<u8>)>) {
         self.state.borrow_mut().roll(checkpoint, &self.config);
     }
 
-    /// Panics if anything contradicts itself.
+    /// Asserts the invariants.
     pub(crate) fn check(&self) {
         let state = self.state.borrow();
         assert!(state.synced_lsn <= state.last_lsn, "synced past the last frame");
@@ -321,7 +330,7 @@ impl<R: Rt> Journal<R> {
         assert!(seqs.last().is_none_or(|last| last + 1 == state.next_file_seq), "the next file's number does not follow the last one's");
     }
 
-    /// The journal takes nothing more. Whoever waits is told.
+    /// Stops the journal and wakes all waiters.
     pub(crate) fn stop(&self, why: &str) {
         let mut state = self.state.borrow_mut();
         state.stopped.get_or_insert_with(|| why.to_owned());

@@ -1,4 +1,4 @@
-//! The facade: one journal home with all its groups, on one core.
+//! Public API of one log directory and its groups, on one core.
 
 use crate::{
     config::{GroupConfig, LogConfig},
@@ -27,62 +27,62 @@ use std::{
     task::{Context, Poll},
 };
 
-/// How often a read looks again for a segment whose file went while it was about to be opened.
+/// Retries of a read whose segment file was removed just before it was opened.
 pub(crate) const SEGMENT_TRIES: u32 = 8;
 
-/// What a group looks like at this moment.
+/// Current offsets and size of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupState {
     /// First offset that is retained.
     pub start_offset: Offset,
     /// Offset that the next appended record gets.
     pub end_offset: Offset,
-    /// Offset after the last record that is synced and committed: what readers see. In a group that is alone what is synced is committed.
+    /// Offset after the last synced and committed record. In an unreplicated group, synced implies committed.
     pub high_watermark: Offset,
-    /// Up to where no record is of a transaction that is open: what readers of committed records see. At most the high watermark.
+    /// Last stable offset, which bounds `read_committed` consumers. At most the high watermark.
     pub stable_offset: Offset,
     /// Index of the last appended entry; 0 if there is none.
     pub last_index: Index,
-    /// Bytes of the group's segments on disk, and of its entries that are not settled yet.
+    /// Bytes of the group's segments plus its unflushed entries.
     pub bytes: u64,
     /// Largest timestamp of the appended records, in milliseconds since 1970; `None` without records.
     pub max_timestamp: Option<i64>,
 }
 
-/// What came of an append. Readers see the records once `lsn` is synced.
+/// Result of an append. Readers see the records once `lsn` is synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Appended {
     /// The batch was appended.
     New {
         /// Offset of its first record.
         base_offset: Offset,
-        /// To be awaited with [`Log::synced`] before anybody is told.
+        /// Await with [`Log::synced`] before acknowledging.
         lsn: Lsn,
     },
     /// The same batch of the same producer was appended before; nothing was appended now.
     Duplicate {
         /// Offset that its first record has.
         base_offset: Offset,
-        /// To be awaited all the same: the first attempt may not be synced yet.
+        /// Must still be awaited: the original may not be synced yet.
         lsn: Lsn,
     },
 }
 
-/// How much to read.
+/// Limits of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimits {
-    /// Bytes at most, but one batch at least.
+    /// Maximum bytes; at least one batch is returned regardless.
     pub bytes_max: usize,
-    /// Where to stop (exclusive); what is not synced is never read, whatever this says.
+    /// End offset (exclusive), capped at the high watermark.
     pub end: Offset,
 }
 
-/// What was read: whole stamped batches in order of their offsets.
+/// Result of a read: whole stamped batches in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadOut {
     /// Whole batches. The first may begin before the offset asked for, the last may end after the limit's end.
     pub batches: Vec<Bytes>,
-    /// Where to read on.
+    /// Offset for the next read.
     pub next: Offset,
 }
 
@@ -95,44 +95,44 @@ pub struct Advance {
     pub high_watermark: Offset,
 }
 
-/// What recovery found, for the log line at start.
+/// Summary of recovery, for the startup log line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovered {
-    /// Whether the home was empty: a first start.
+    /// Whether the log directory was empty.
     pub fresh: bool,
     /// Groups.
     pub groups: usize,
     /// Live journal files read.
     pub files: usize,
-    /// Flushes read.
+    /// Journal commits read.
     pub flushes: u64,
     /// Entries read that are not in segments yet.
     pub entries: u64,
     /// Bytes of the journal read.
     pub bytes: u64,
-    /// Where the journal ends: the file, and the byte at which the next flush goes.
+    /// End of the journal: the file and byte position of the next commit.
     pub end: Option<(PathBuf, u64)>,
-    /// A flush whose sync had never ended, and which was cut.
+    /// The torn commit that was discarded, if any.
     pub torn: Option<TornTail>,
-    /// The last journal file was given up, since the power went while its checkpoint was written.
+    /// Whether the last journal file was discarded for an incomplete checkpoint.
     pub gave_up_file: bool,
     /// How long it took, in microseconds.
     pub took_us: u64,
 }
 
-/// A flush whose sync had never ended: nobody was told of anything in it.
+/// A journal commit whose sync never completed. Nothing in it was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// The journal file.
     pub file: PathBuf,
-    /// Where the flush begins, in bytes.
+    /// Byte position of the commit.
     pub position: u64,
     /// Its length, in bytes, as far as known.
     pub len: u64,
 }
 
-/// One journal home (a directory `core-NN`) with all its groups. Cheap to clone; lives on one core.
+/// One log directory (`core-NN`) with all its groups. Cheap to clone; confined to one core.
 pub struct Log<R: Rt> {
     pub(crate) home: Rc<Home<R>>,
 }
@@ -144,20 +144,19 @@ impl<R: Rt> Clone for Log<R> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Opens the home, recovering what a crash left; makes it if the directory is empty or absent. When this returns,
-    /// everything that was recovered is on stable media.
+    /// Opens and recovers the log directory, or initializes it if empty or absent. All recovered data is durable on return.
     pub async fn open(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Self, Recovered)> {
         let (home, recovered) = start::open(rt, dir, config).await?;
         Ok((Self { home }, recovered))
     }
 
-    /// The groups that live here, in order.
+    /// Returns the ids of all groups, in order.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.home.groups.borrow().ids()
     }
 
-    /// What a group looks like.
+    /// Returns a group's offsets and size.
     #[must_use]
     pub fn state(&self, group: GroupId) -> Option<GroupState> {
         let groups = self.home.groups.borrow();
@@ -179,19 +178,19 @@ impl<R: Rt> Log<R> {
         self.home.groups.borrow().get(group).map(|g| g.start_offset)
     }
 
-    /// Transactions that were given up and have records from `from` on and before `end`.
+    /// Returns the aborted transactions that overlap `from..end`.
     #[must_use]
     pub fn aborted(&self, group: GroupId, from: Offset, end: Offset) -> Vec<Aborted> {
         self.home.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.aborted(from, end))
     }
 
-    /// What a group knows of a producer.
+    /// Returns the state of one producer in a group.
     #[must_use]
     pub fn producer(&self, group: GroupId, id: i64) -> Option<ProducerView> {
         self.home.groups.borrow().get(group)?.producers.view(id)
     }
 
-    /// What a group knows of all its producers.
+    /// Returns the state of all producers in a group.
     #[must_use]
     pub fn producers(&self, group: GroupId) -> Vec<(i64, ProducerView)> {
         self.home.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.views())
@@ -203,8 +202,7 @@ impl<R: Rt> Log<R> {
         self.home.groups.borrow().get(group).map(|g| g.config.clone())
     }
 
-    /// Creates a group. A number that was used before is free once the files of the group that had it are deleted: until then it is refused with
-    /// [`LogError::Dropping`].
+    /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's files are deleted.
     pub fn create_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
         self.is_free(group)?;
         let lsn = self.home.note(Class::Note, FrameKind::GroupCreate, group, &config_bytes(&config), None)?;
@@ -225,7 +223,7 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Drops a group; its files go once that is synced.
+    /// Drops a group. Its files are deleted once the drop is synced.
     pub fn drop_group(&self, group: GroupId) -> Result<Lsn> {
         self.known(group)?;
         let lsn = self.home.note(Class::Relief, FrameKind::GroupDrop, group, &[], Some(Then::Dropped(group)))?;
@@ -234,7 +232,7 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Refuses the number of a group that is there, or was until just now.
+    /// Fails if the id belongs to an existing group or one still being deleted.
     pub(crate) fn is_free(&self, group: GroupId) -> Result<()> {
         if self.home.groups.borrow().get(group).is_some() {
             return Err(LogError::GroupExists { group });
@@ -273,7 +271,7 @@ impl<R: Rt> Log<R> {
         Ok(Appended::New { base_offset, lsn })
     }
 
-    /// Puts the next entry of a group, which was checked and admitted: a stamped batch with its header, or one of Raft's.
+    /// Appends a validated and admitted entry: a stamped batch with its header, or a Raft entry.
     pub(crate) fn put_entry(&self, group: GroupId, term: Term, payload: Bytes, header: Option<&Header>, now_ms: i64) -> Result<Lsn> {
         let home = &self.home;
         let class = if header.is_some() { Class::Entry } else { Class::Note };
@@ -281,7 +279,7 @@ impl<R: Rt> Log<R> {
         home.put_entry(group, term, payload, header, now_ms, None)
     }
 
-    /// Refuses a batch of `len` bytes that would go past a bound, and says which.
+    /// Fails if a batch of `len` bytes would exceed a limit; the error names the limit.
     pub fn admit(&self, len: usize) -> Result<()> {
         let config = self.home.config();
         let max = config.entry_bytes_max();
@@ -314,25 +312,25 @@ impl<R: Rt> Log<R> {
         self.home.synced(lsn).await
     }
 
-    /// The last place that is on stable media.
+    /// Returns the last durable LSN.
     #[must_use]
     pub fn synced_lsn(&self) -> Lsn {
         self.home.journal.state.borrow().synced_lsn
     }
 
-    /// Whether there is room for another batch.
+    /// Whether the log can accept another batch.
     #[must_use]
     pub fn room(&self) -> bool {
         self.home.has_room()
     }
 
-    /// Whether there is room for another batch once so many entries, of `bytes` in all, have been put.
+    /// Whether the log can accept another batch after `entries` more entries totalling `bytes`.
     #[must_use]
     pub fn room_behind(&self, entries: usize, bytes: usize) -> bool {
         self.home.has_room_behind(entries, bytes)
     }
 
-    /// Waits for room, or for the journal to stop.
+    /// Waits until the log has capacity or the journal stops.
     pub async fn wait_room(&self) {
         self.home.wait_room().await;
     }
@@ -351,13 +349,13 @@ impl<R: Rt> Log<R> {
         loop {
             let Some(segments) = self.home.store.get(group)? else { return Err(LogError::UnknownGroup { group }) };
             let out = self.heed(group, segments.read(from, limits).await);
-            // While we read, the log may have been trimmed or dropped; or compaction has put a segment in the place of others.
+            // The log may have been trimmed, dropped or compacted during the read.
             let before = from;
             (from, _) = self.readable(group, before)?;
             match out {
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 Ok(out) if out.next <= before && before < from => {
-                    // All that was there has been trimmed: the reader goes on behind it.
+                    // The range was trimmed: continue at the new log start offset.
                     if from >= limits.end {
                         return Ok(ReadOut { batches: Vec::new(), next: from });
                     }
@@ -370,7 +368,7 @@ impl<R: Rt> Log<R> {
         }
     }
 
-    /// The same, if the answer is in memory.
+    /// Reads like `read`, but only from memory. Returns `None` if the tail cannot serve the read.
     #[must_use]
     pub fn read_tail(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Option<ReadOut> {
         let groups = self.home.groups.borrow();
@@ -387,7 +385,7 @@ impl<R: Rt> Log<R> {
         Some(out)
     }
 
-    /// Where a reader at `from` goes on, and the end of what it can read.
+    /// Returns the start offset of a read from `from`, and the high watermark.
     fn readable(&self, group: GroupId, from: Offset) -> Result<(Offset, Offset)> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
@@ -396,11 +394,11 @@ impl<R: Rt> Log<R> {
         g.readable_from(from, self.home.rt.wall_ms()).map(|from| (from, end)).ok_or(out_of_range)
     }
 
-    /// Checks every block of every segment of a group: also what no reader gets any more, which settling may still need. Nothing if it has none.
+    /// Verifies every block of a group's segments, including trimmed ones that a flush may still need.
     ///
     /// # Errors
     ///
-    /// What cannot be read, or is not what it was when it was written.
+    /// If a block is unreadable or corrupt.
     pub async fn verify(&self, group: GroupId) -> Result<()> {
         match self.home.store.get(group)? {
             Some(segments) => segments.verify().await,
@@ -413,7 +411,7 @@ impl<R: Rt> Log<R> {
         self.heed(group, self.home.offset_for_time(group, ms).await)
     }
 
-    /// Forgets everything before `before` (at most the high watermark). No effect if the log starts later already.
+    /// Advances the log start offset to `before`, at most to the high watermark. Never moves it back.
     pub fn trim(&self, group: GroupId, before: Offset) -> Result<Lsn> {
         if let Some(g) = self.home.groups.borrow_mut().get_mut(group) {
             g.former_start = None;
@@ -421,15 +419,14 @@ impl<R: Rt> Log<R> {
         self.home.trim(group, before, Class::Note)
     }
 
-    /// Has retention and compaction judge ages by `clock_ms` instead of the local clock, in milliseconds since 1970; they wait while it is
-    /// `None`. Records of a group are removed by their age or size only while `decides` says so: the replicas of a group follow its
-    /// leader, which trims them with [`Log::trim`]. Neither may call back into the log except to read state.
+    /// Sets the clock for retention and compaction, and selects the groups that this node applies retention to.
+    ///
+    /// `clock_ms` returns Unix milliseconds, or `None` to suspend age-based decisions. Retention by age or size runs only while `decides` returns true; followers are trimmed by their leader through [`Log::trim`]. Neither closure may call into the log except to read state.
     pub fn set_retention_rules(&self, clock_ms: impl Fn() -> Option<i64> + 'static, decides: impl Fn(GroupId) -> bool + 'static) {
         self.home.set_retention_rules(Box::new(clock_ms), Box::new(decides));
     }
 
-    /// Has `callback` called after every sync that moved a high watermark, before those who wait for the sync wake. It
-    /// must not call back into the log except to read state.
+    /// Registers a callback that runs when a high watermark advances, before sync waiters wake. It must not call into the log except to read state.
     pub fn on_advance(&self, callback: impl Fn(&[Advance]) + 'static) {
         self.home.on_advance(Rc::new(callback));
     }
@@ -451,7 +448,7 @@ impl<R: Rt> Log<R> {
         }
     }
 
-    /// Panics if anything in memory contradicts itself. For tests and simulation: looks at everything.
+    /// Asserts all in-memory invariants. Expensive; for tests and simulation.
     pub fn check(&self) {
         self.home.groups.borrow().check();
         self.home.journal.check();
@@ -469,7 +466,7 @@ pub(crate) fn config_bytes(config: &GroupConfig) -> Vec<u8> {
     out
 }
 
-/// All groups as they are at this moment, as frames.
+/// Encodes the current state of all groups as checkpoint frames.
 pub(crate) fn checkpoint<R: Rt>(home: &Home<R>) -> Vec<(FrameHead, Vec<u8>)> {
     let groups = home.groups.borrow();
     let mut frames = Vec::with_capacity(groups.len() + 1);
@@ -482,7 +479,7 @@ pub(crate) fn checkpoint<R: Rt>(home: &Home<R>) -> Vec<(FrameHead, Vec<u8>)> {
     frames
 }
 
-/// Waits for a sync. Holds a place among the waiters while it is pending, and gives it up when dropped.
+/// Future that waits for a sync. Deregisters its waker when dropped.
 pub(crate) struct Synced<'a, R: Rt> {
     home: &'a Home<R>,
     lsn: Lsn,

@@ -1,15 +1,15 @@
-//! Places in the journal.
+//! Log sequence numbers of the journal.
 
 use std::fmt;
 
-/// The place of one frame in the journal of a core: 1 is the first since the journal was opened, 0 stands before it.
-/// Dense and increasing while the journal is open; not comparable over a restart, since whatever recovery found
-/// is on stable media by then.
+/// Sequence number of a journal frame, counted from 1 since the journal was opened.
+///
+/// Increases without gaps. Not comparable across restarts, since all recovered frames are already durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
 impl Lsn {
-    /// The place after this one.
+    /// Returns the next LSN.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)

@@ -1,21 +1,15 @@
-//! Idempotence of a partition: which batches of which producers have been appended. Pure.
+//! Idempotent and transactional producer state of a partition. No I/O.
 //!
-//! As Kafka has it (KIP-98; `ProducerStateManager`): per producer id the newest epoch and its last five batches. A batch
-//! that repeats one of the five is answered with the offset it got then; one that follows the last is appended; anything
-//! else is a gap. A producer that is not known, because it is new or was forgotten, may begin at any sequence: there is
-//! nothing to compare with, and refusing would make an expired producer fail for good.
+//! As in Kafka (KIP-98, `ProducerStateManager`), each producer id has its newest epoch and last five batches. A repeat of one of those gets its original offset, the next sequence is appended, and anything else is a gap. A new or expired producer may start at any sequence: rejecting it would make an expired producer fail permanently.
 //!
-//! Of a batch older than the five we say that it took effect only if that is certain: from where the producer's row without
-//! gaps began here, up to the five, every sequence was appended. What lies before (the first batch of a new producer may have
-//! been refused for want of room, and its second taken) or beyond a wrap is a gap like any other.
+//! An older batch is reported as a duplicate only if it lies in the producer's contiguous range of appended sequences. Sequences before that range or across a wrap count as gaps: a new producer's first batch may have been rejected for lack of capacity and its second accepted.
 //!
-//! A producer may be in the middle of a transaction here (KIP-98): from its first batch of that on, until a [`Marker`] ends it. What readers of
-//! committed records see ends before the first record of all that are open, and they are told which of the others were given up, for as long as their records
-//! are retained. Markers are numbered per producer, so that one which comes late, or twice, ends nothing.
+//! A transaction is open from its first batch until a [`Marker`] ends it. `read_committed` consumers stop at the first open transaction and receive the aborted ones, which are kept as long as their records. Markers are numbered per producer, so a late or duplicate marker has no effect.
 //!
-//! Bounds: producers with open transactions are not forgotten, so there are at most [`OPEN_MAX`] of them, and no transaction begins once
-//! [`ABORTED_MAX`] are remembered that were given up; at most [`PRODUCERS_MAX`] producers; past that those that were silent longest are forgotten, some at a time, so
-//! that a crowd of new ones does not cost a look at all of them each.
+//! Bounds:
+//! - Producers with open transactions never expire; there are at most [`OPEN_MAX`].
+//! - No transaction may begin while [`ABORTED_MAX`] aborted ones are retained.
+//! - Above [`PRODUCERS_MAX`], the longest-idle producers are evicted in bulk to amortize the scan.
 
 use crate::{error::LogError, journal::format::FormatError, retention::UNKNOWN_MS};
 use bytes::BufMut;
@@ -27,17 +21,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub const WINDOW: usize = 5;
 /// Producers remembered per partition.
 pub const PRODUCERS_MAX: usize = 10_000;
-/// Transactions that are open in a partition at most.
+/// Maximum open transactions per partition.
 pub const OPEN_MAX: usize = PRODUCERS_MAX / 2;
-/// Transactions that were given up, and are remembered while their records are retained, at most; those that are open by then may follow.
+/// Maximum retained aborted transactions. Transactions already open at the limit may exceed it.
 pub const ABORTED_MAX: usize = 50_000;
-/// Set in the number of producers if transactions that were given up follow them.
+/// Flag in the encoded producer count: aborted transactions follow.
 const ABORTED_FOLLOW: u32 = 1 << 31;
-/// Set in the number of batches if what is known of transactions follows.
+/// Flag in the encoded batch count: transaction state follows.
 const TRANSACTIONS_FOLLOW: u8 = 1 << 7;
 /// Written where no transaction is open.
 const NOT_OPEN: u64 = u64::MAX;
-/// Producers that are forgotten together when there are too many.
+/// Producers evicted at once when the limit is exceeded.
 const FORGET_AT_ONCE: usize = PRODUCERS_MAX / 64;
 
 /// One remembered batch.
@@ -48,10 +42,10 @@ struct Seen {
     base_offset: Offset,
 }
 
-/// A transaction that was given up.
+/// An aborted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Aborted {
-    /// Whose it was.
+    /// Its producer.
     pub producer_id: i64,
     /// Its first record.
     pub first: Offset,
@@ -59,16 +53,16 @@ pub struct Aborted {
     pub marker: Offset,
 }
 
-/// What a partition knows of a producer.
+/// State of a producer in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerView {
     /// Its newest epoch.
     pub epoch: i16,
     /// The sequence of its last record in that epoch, if there is one.
     pub last_sequence: Option<i32>,
-    /// When it was last heard of, in milliseconds since 1970.
+    /// Time of its last append, in Unix milliseconds.
     pub last_seen_ms: i64,
-    /// The first record of the transaction that it is in.
+    /// First offset of its open transaction.
     pub open: Option<Offset>,
     /// The number of the last of its transactions that has ended here, 0 for none.
     pub ended: i32,
@@ -79,10 +73,9 @@ pub struct ProducerView {
 pub(crate) struct State {
     epoch: i16,
     last_seen_ms: i64,
-    /// From this sequence up to the end of the window each was appended: where the epoch began here, or 0 once sequences
-    /// have wrapped.
+    /// Start of the contiguous range of appended sequences: the epoch's first here, or 0 after a wrap.
     begun: i32,
-    /// Oldest first, each following the one before; empty only if a marker came by itself.
+    /// Consecutive batches, oldest first; empty only if the epoch has just a marker.
     window: VecDeque<Seen>,
     /// As [`ProducerView::open`].
     open: Option<Offset>,
@@ -90,11 +83,11 @@ pub(crate) struct State {
     ended: i32,
 }
 
-/// See the module.
+/// Producer and transaction state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
     by_id: BTreeMap<i64, State>,
-    /// Where transactions that are open begin, and whose they are.
+    /// First offset and producer id of each open transaction.
     open: BTreeSet<(Offset, i64)>,
     /// In order of their markers.
     aborted: VecDeque<Aborted>,
@@ -106,7 +99,7 @@ fn advance(sequence: i32, n: u32) -> i32 {
     ((i64::from(sequence) + i64::from(n)) % modulus) as i32
 }
 
-/// Refuses a batch that says it has a producer, and then says of it what cannot be.
+/// Rejects an idempotent batch with an invalid epoch, sequence or record count.
 pub(crate) fn check_producer(header: &Header) -> Result<(), String> {
     let is_odd = header.base_sequence < 0 && !header.is_control();
     if header.is_idempotent() && (header.producer_epoch < 0 || is_odd || header.count == 0) {
@@ -119,9 +112,9 @@ pub(crate) fn check_producer(header: &Header) -> Result<(), String> {
 }
 
 impl Producers {
-    /// What to make of a batch: `Ok(None)` append it, `Ok(Some(offset))` it was appended there before. `now_ms` and
-    /// `expiry_ms` (milliseconds) decide whether the producer has been silent for so long that it counts as new. At [`UNKNOWN_MS`] none does: its
-    /// repeated batches would be taken for new ones.
+    /// Checks a batch's sequence. Returns `None` for a new batch, or the original offset for a duplicate.
+    ///
+    /// A producer idle for more than `expiry_ms` counts as new. No producer expires while `now_ms` is [`UNKNOWN_MS`], since its retries would be appended again.
     pub fn check(&self, header: &Header, now_ms: i64, expiry_ms: u64) -> Result<Option<Offset>, LogError> {
         if !header.is_idempotent() {
             return Ok(None);
@@ -145,7 +138,7 @@ impl Producers {
             return Err(LogError::BadBatch { what: format!("producer {id} is in a transaction, and the batch is not") });
         }
         if header.producer_epoch > state.epoch {
-            // A new epoch begins its sequences anew.
+            // A new epoch starts at sequence 0.
             return if found == 0 { Ok(None) } else { Err(LogError::OutOfOrderSequence { producer_id: id, expected: 0, found }) };
         }
         let last_sequence = advance(found, header.last_offset_delta);
@@ -157,14 +150,14 @@ impl Producers {
             return Ok(None);
         }
         let oldest = state.window.front().map_or(0, |s| s.first_sequence);
-        // As long as the wrap lies inside the window, its numbers do not say what is before what.
+        // Sequences are not ordered while the window spans a wrap.
         if state.begun <= found && found <= last_sequence && last_sequence < oldest && oldest < expected {
             return Err(LogError::DuplicateForgotten { producer_id: id, found });
         }
         Err(LogError::OutOfOrderSequence { producer_id: id, expected, found })
     }
 
-    /// Whether another transaction may begin.
+    /// Fails if no further transaction may begin.
     fn check_room(&self) -> Result<(), LogError> {
         let full = |what, used: usize, bound: usize| Err(LogError::Full { what, used: used as u64, bound: bound as u64 });
         match (self.open.len(), self.aborted.len()) {
@@ -176,7 +169,7 @@ impl Producers {
         }
     }
 
-    /// Remembers a batch that was appended at `base_offset`; `marker` is what it says if it is one.
+    /// Records a batch appended at `base_offset`; `marker` is set for a transaction marker.
     pub fn record(&mut self, header: &Header, marker: Option<Marker>, base_offset: Offset, now_ms: i64) {
         if !header.is_idempotent() {
             return;
@@ -221,7 +214,7 @@ impl Producers {
         }
     }
 
-    /// A marker ends what its producer has open, and begins its epoch if that is new. One of a number that was there before ends nothing.
+    /// Applies a marker: ends the open transaction and adopts a newer epoch. Ignores stale and duplicate markers.
     fn end(&mut self, header: &Header, marker: Marker, at: Offset, now_ms: i64) {
         let (epoch, window) = (header.producer_epoch, VecDeque::new());
         let new = State { epoch, last_seen_ms: now_ms, begun: 0, window, open: None, ended: 0 };
@@ -245,43 +238,44 @@ impl Producers {
         }
     }
 
-    /// Where the first transaction that is open begins.
+    /// Returns the first offset of the oldest open transaction.
     #[must_use]
     pub fn first_open(&self) -> Option<Offset> {
         self.open.first().map(|(first, _)| *first)
     }
 
-    /// Transactions that were given up and have records from `from` on and before `end`, in order of their markers.
+    /// Returns the aborted transactions that overlap `from..end`, in marker order.
     #[must_use]
     pub fn aborted(&self, from: Offset, end: Offset) -> Vec<Aborted> {
         let begin = self.aborted.partition_point(|aborted| aborted.marker < from);
         self.aborted.range(begin..).filter(|aborted| aborted.first < end).copied().collect()
     }
 
-    /// What is known of a producer.
+    /// Returns the state of a producer.
     #[must_use]
     pub fn view(&self, id: i64) -> Option<ProducerView> {
         self.by_id.get(&id).map(State::view)
     }
 
-    /// What is known of all producers.
+    /// Returns the state of all producers.
     #[must_use]
     pub fn views(&self) -> Vec<(i64, ProducerView)> {
         self.by_id.iter().map(|(id, state)| (*id, state.view())).collect()
     }
 
-    /// Records before `start` are retained no more.
+    /// Drops aborted transactions that end before `start`.
     pub(crate) fn trim(&mut self, start: Offset) {
         self.aborted.drain(..self.aborted.partition_point(|aborted| aborted.marker < start));
     }
 
-    /// Records from `end` on are gone, and [`Producers::restore`] says what their producers were before.
+    /// Drops aborted transactions with markers at or after `end`. [`Producers::restore`] rolls back the producers.
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.aborted.truncate(self.aborted.partition_point(|aborted| aborted.marker < end));
     }
 
-    /// Forgets those that were silent longest, but never `newest`: the clock may have gone back, and the batch that was
-    /// appended just now is the one whose answer may be lost and which comes again. Nor those in a transaction.
+    /// Evicts the longest-idle producers that have no open transaction.
+    ///
+    /// Never evicts `newest`: it may look old if the clock went backwards, and its batch is the most likely to be retried.
     fn forget_silent(&mut self, newest: i64) {
         let may_go = self.by_id.iter().filter(|(id, state)| **id != newest && state.open.is_none());
         let mut by_age: Vec<(i64, i64)> = may_go.map(|(id, state)| (state.last_seen_ms, *id)).collect();
@@ -294,29 +288,29 @@ impl Producers {
         }
     }
 
-    /// Forgets producers that were silent for longer than `expiry_ms`, in milliseconds.
+    /// Removes producers idle for more than `expiry_ms`.
     pub fn expire(&mut self, now_ms: i64, expiry_ms: u64) {
         let oldest = now_ms.saturating_sub(i64::try_from(expiry_ms).unwrap_or(i64::MAX));
         self.by_id.retain(|_, s| {
-            // Of some it is not known when they were seen: not later than now.
+            // Clamp unknown and future times to now.
             s.last_seen_ms = now_ms.min(s.last_seen_ms);
             s.open.is_some() || s.last_seen_ms >= oldest
         });
     }
 
-    /// What is remembered of a producer.
+    /// Returns the internal state of a producer.
     pub(crate) fn get(&self, id: i64) -> Option<&State> {
         self.by_id.get(&id)
     }
 
-    /// Has a producer be as it was; one that was forgotten since stays so.
+    /// Rolls a producer back to `before`. An evicted producer stays evicted unless it had an open transaction.
     pub(crate) fn restore(&mut self, id: i64, before: Option<State>) {
         let open_before = before.as_ref().and_then(|state| state.open);
         if let Some(first) = self.by_id.get(&id).and_then(|state| state.open) {
             self.open.remove(&(first, id));
         }
         match before {
-            // What is open must be ended by somebody, whatever else was forgotten.
+            // Always restore an open transaction, so that it can be ended.
             Some(state) if state.open.is_some() => drop(self.by_id.insert(id, state)),
             Some(state) => {
                 self.by_id.entry(id).and_modify(|now| *now = state);
@@ -362,7 +356,7 @@ impl Producers {
         }
     }
 
-    /// Reads what [`Producers::encode`] wrote, and refuses what it never writes.
+    /// Decodes and validates the output of [`Producers::encode`].
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
         let shape = |what: String| Err(FormatError::Shape { what });
         let mut producers = Self::default();
@@ -394,7 +388,7 @@ impl Producers {
         Ok(producers)
     }
 
-    /// What always holds.
+    /// Asserts the invariants.
     pub fn check_invariants(&self) {
         assert!(self.by_id.len() <= PRODUCERS_MAX, "{} producers are remembered", self.by_id.len());
         let open: BTreeSet<(Offset, i64)> = self.by_id.iter().filter_map(|(id, state)| Some((state.open?, *id))).collect();
@@ -434,7 +428,7 @@ impl State {
         }
     }
 
-    /// Reads what [`State::encode`] has written of producer `id`, and refuses what it never writes.
+    /// Decodes and validates the state of producer `id`.
     pub(crate) fn decode(id: i64, r: &mut Reader<'_>) -> Result<Self, FormatError> {
         let shape = |what: String| FormatError::Shape { what };
         let (epoch, last_seen_ms, begun) = (r.u16()? as i16, r.i64()?, r.u32()? as i32);
@@ -458,7 +452,7 @@ impl State {
         Ok(state)
     }
 
-    /// What always holds of one producer.
+    /// Checks the invariants of one producer.
     fn check(&self) -> Result<(), &'static str> {
         if self.window.len() > WINDOW || self.ended < 0 || (self.window.is_empty() && (self.ended == 0 || self.open.is_some())) {
             return Err("remembers no batch, or too many");

@@ -1,13 +1,11 @@
-//! What makes a group a replica: one of several copies of a log, kept equal by Raft. Pure.
+//! Raft state of a replicated group. No I/O.
 //!
 //! ```text
 //!   indexes   settled <= committed <= last, and of these the synced ones are on stable media
 //!             | for good           | may be replaced by entries of another leader |
 //! ```
 //!
-//! A replica is not the master of its log: entries that are not committed may go again, the newest first, and others come in their place. So
-//! readers see what is committed, only what is committed is settled, and whatever an entry has changed beside the log itself (the
-//! end, producers) is remembered until it is committed, to be put back.
+//! A new leader may truncate and replace uncommitted entries. Only committed entries are therefore readable or flushed. Each entry keeps an undo record of its side effects (end offset, producer state) until it commits.
 
 use crate::{
     journal::format::FormatError,
@@ -18,18 +16,17 @@ use millpond_batch::Header;
 use millpond_runtime::{Index, Offset, Term, codec::Reader};
 use std::collections::VecDeque;
 
-/// The longest description of a group's members, in bytes.
+/// Maximum size of a group's encoded membership, in bytes.
 pub const MEMBERS_BYTES_MAX: usize = 64 << 10;
-/// Changes of term that one log remembers at most.
+/// Maximum number of term changes in one log.
 const TERMS_MAX: u32 = 1 << 20;
 
-/// What a replica must find again after a crash, beside its log (Ongaro and Ousterhout, "In search of an understandable consensus
-/// algorithm", figure 2: persistent state), and how far it knew the log to be committed.
+/// Persistent Raft state (Ongaro and Ousterhout, "In search of an understandable consensus algorithm", figure 2) plus the known commit index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The newest term it has seen.
     pub term: Term,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// Node voted for in that term; 0 for none.
     pub vote: u64,
     /// An entry up to which the log is committed.
     pub commit: Index,
@@ -47,10 +44,10 @@ impl HardState {
     }
 }
 
-/// Who the members of the group are: bytes that Raft understands, and the entry that made it so.
+/// Group membership, as encoded by Raft, with the entry that established it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// The entry; 0 for those that the group began with.
+    /// Index of that entry; 0 for the initial membership.
     pub index: Index,
     /// At most [`MEMBERS_BYTES_MAX`].
     pub bytes: Bytes,
@@ -79,7 +76,7 @@ impl Members {
 pub struct Terms(VecDeque<(Index, Term)>);
 
 impl Terms {
-    /// The entry at `index`, which follows all others, is of this term. Not for a term older than the last.
+    /// Records the term of a newly appended entry. The term must not decrease.
     pub(crate) fn push(&mut self, index: Index, term: Term) {
         match self.0.back() {
             Some((_, last)) if *last == term => {}
@@ -90,28 +87,28 @@ impl Terms {
         }
     }
 
-    /// The term of an entry that is there, or was: before the first run nothing is known.
+    /// Returns the term of an entry; `None` before the first run.
     #[must_use]
     pub fn of(&self, index: Index) -> Option<Term> {
-        // Nearly always the newest one is asked for.
+        // Fast path: most lookups are in the newest term.
         match self.0.back() {
             Some((first, term)) if *first <= index => Some(*term),
             _ => self.0.partition_point(|(first, _)| *first <= index).checked_sub(1).map(|run| self.0[run].1),
         }
     }
 
-    /// Where the first term begins that is later than this one; `None` if none is.
+    /// Returns the first index with a term greater than `term`, if any.
     pub(crate) fn begins_after(&self, term: Term) -> Option<Index> {
         self.0.get(self.0.partition_point(|(_, of)| *of <= term)).map(|(first, _)| *first)
     }
 
-    /// The newest term up to this one.
+    /// Returns the largest term that is at most `term`.
     pub(crate) fn upto(&self, term: Term) -> Option<Term> {
         let after = self.0.partition_point(|(_, of)| *of <= term);
         after.checked_sub(1).map(|run| self.0[run].1)
     }
 
-    /// Where the newest term begins; 0 if there is none.
+    /// Returns the first index of the newest term; 0 if there is none.
     pub(crate) fn begins(&self) -> Index {
         self.0.back().map_or(Index(0), |(first, _)| *first)
     }
@@ -122,14 +119,14 @@ impl Terms {
         self.0.back().map(|(_, term)| *term)
     }
 
-    /// Entries after `index` are gone.
+    /// Drops the runs that start after `index`.
     pub(crate) fn truncate(&mut self, index: Index) {
         while self.0.back().is_some_and(|(first, _)| *first > index) {
             self.0.pop_back();
         }
     }
 
-    /// Entries before `index` are not asked for any more.
+    /// Drops the runs that end before `index`.
     pub(crate) fn trim(&mut self, index: Index) {
         while self.0.get(1).is_some_and(|(first, _)| *first <= index) {
             self.0.pop_front();
@@ -158,10 +155,10 @@ impl Terms {
     }
 }
 
-/// A producer as it was before an entry: nothing if it was not known.
+/// A producer's id and state before an entry; `None` if it was unknown.
 pub(crate) type Before = (i64, Option<State>);
 
-/// What an entry that is not committed has changed.
+/// State to restore if an uncommitted entry is truncated.
 #[derive(Clone, Debug)]
 struct Undo {
     index: Index,
@@ -170,15 +167,14 @@ struct Undo {
     producer: Option<Before>,
 }
 
-/// Where a log ends once entries are gone, and which producers change by that: what the journal notes, so that it need not have
-/// the entries any more when it is read.
+/// Log end and producer states after a truncation. Stored in the journal, so replay does not need the removed entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Truncation {
     /// The last entry that stays.
     pub last_index: Index,
     /// The offset after its last record.
     pub end_offset: Offset,
-    /// The largest timestamp of what stays.
+    /// The largest timestamp of the remaining records.
     pub max_timestamp: Option<i64>,
     pub(crate) producers: Vec<Before>,
 }
@@ -213,12 +209,12 @@ impl Truncation {
     }
 }
 
-/// See the module.
+/// Raft state of a group, with undo records for its uncommitted entries.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
-    /// What the journal has, or will have once its open flush is synced.
+    /// Hard state recorded in the journal, possibly not yet synced.
     pub hard: HardState,
-    /// Who the members are.
+    /// Group membership.
     pub members: Members,
     /// The term of each entry that is retained.
     pub terms: Terms,
@@ -226,9 +222,9 @@ pub struct Replica {
     pub committed: Index,
     /// The offset after its last record.
     pub committed_offset: Offset,
-    /// How often entries have gone.
+    /// Number of truncations, including snapshot installs.
     pub truncations: u32,
-    /// How often a snapshot has taken the place of all that was here: the directory of its segments bears the number.
+    /// Number of installed snapshots; part of the segment directory's name.
     pub installs: u32,
     undo: VecDeque<Undo>,
 }
@@ -240,7 +236,7 @@ impl Replica {
         Self { members: Members { index: Index(0), bytes: members }, ..Self::default() }
     }
 
-    /// A replica of what a group has that was alone: entries up to `last`, which ends at offset `end`, all of one term and all committed.
+    /// Creates the state for a previously unreplicated group. Its entries up to `last`, ending at offset `end`, are all committed in `term`.
     pub(crate) fn after_alone(members: Bytes, term: Term, last: Index, end: Offset) -> Self {
         let mut this = Self::new(members);
         if last > Index(0) {
@@ -251,12 +247,12 @@ impl Replica {
         this
     }
 
-    /// A replica whose entries are all those of a snapshot: the caller commits them.
+    /// Creates the state for a snapshot. The caller commits its entries.
     pub(crate) fn of_snapshot(hard: HardState, members: Members, terms: Terms, installs: u32) -> Self {
         Self { hard, members, terms, installs, ..Self::default() }
     }
 
-    /// Remembers how things were before the entry at `index`, whose batch `header` describes if it is one.
+    /// Saves an undo record for the entry at `index`; `header` is set for a batch.
     pub(crate) fn remember(
         &mut self,
         index: Index,
@@ -269,12 +265,12 @@ impl Replica {
         self.undo.push_back(Undo { index, end_offset, max_timestamp, producer });
     }
 
-    /// What becomes of the log if all entries after `index` go; `None` if one of them is committed, or not remembered.
+    /// Computes the removal of all entries after `index`; `None` if one is committed or has no undo record.
     pub(crate) fn truncation(&self, index: Index) -> Option<Truncation> {
         let from = self.undo.partition_point(|undo| undo.index <= index);
         let first = self.undo.get(from).filter(|first| first.index == index.next())?;
         let mut producers: Vec<Before> = Vec::new();
-        // The oldest of each producer counts.
+        // Use the oldest saved state of each producer.
         for before in self.undo.range(from..).filter_map(|undo| undo.producer.as_ref()) {
             if producers.iter().all(|(id, _)| *id != before.0) {
                 producers.push(before.clone());
@@ -283,7 +279,7 @@ impl Replica {
         Some(Truncation { last_index: index, end_offset: first.end_offset, max_timestamp: first.max_timestamp, producers })
     }
 
-    /// Entries after `index` are gone.
+    /// Drops the undo records and terms after `index`.
     pub(crate) fn truncate(&mut self, index: Index) {
         self.undo.truncate(self.undo.partition_point(|undo| undo.index <= index));
         self.terms.truncate(index);

@@ -1,7 +1,6 @@
-//! What Raft asks of the log of a group that is a replica: entries of its choosing, its hard state, its members, and how far it is committed.
+//! Raft storage API of the log: entries, hard state, membership and commit index.
 //!
-//! Order is everything: what is put first is synced first, so that a hard state that follows an entry never outlives it. Nobody is
-//! told of anything before [`Log::synced`] has returned for its place.
+//! Writes become durable in order, so a hard state never survives a crash without the entries before it. Callers must not acknowledge a write before [`Log::synced`] returns for its LSN.
 
 use crate::{
     config::GroupConfig,
@@ -22,12 +21,12 @@ use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
 
-/// What Raft must know of a replica.
+/// State of a replica as needed by Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
-    /// What the journal has, or will have once its open flush is synced.
+    /// Hard state recorded in the journal, possibly not yet synced.
     pub hard: HardState,
-    /// Who the members are.
+    /// Group membership.
     pub members: Members,
     /// The last entry known to be committed.
     pub committed: Index,
@@ -38,8 +37,7 @@ pub struct ReplicaState {
 }
 
 impl<R: Rt> Log<R> {
-    /// Creates a group that is a replica, as [`Log::create_group`] does; `members` are whom it begins with, at most
-    /// [`MEMBERS_BYTES_MAX`].
+    /// Creates a replica, like [`Log::create_group`]. `members` is the initial membership, at most [`MEMBERS_BYTES_MAX`] bytes.
     pub fn create_replica(&self, group: GroupId, config: GroupConfig, members: Bytes) -> Result<Lsn> {
         self.is_free(group)?;
         let replica = Replica::new(check_members(group, members)?);
@@ -52,8 +50,9 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Makes a replica of a group that is alone, with these members, at most [`MEMBERS_BYTES_MAX`]: whatever has been appended before is committed
-    /// once it is synced, and nothing is appended from here on but what Raft puts.
+    /// Converts an unreplicated group to a replica with `members` (at most [`MEMBERS_BYTES_MAX`] bytes).
+    ///
+    /// Existing entries are committed once synced. Afterwards only Raft may append.
     pub fn replicate(&self, group: GroupId, members: Bytes) -> Result<Lsn> {
         let members = check_members(group, members)?;
         {
@@ -72,13 +71,13 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Whether the group is a replica. False for one that is alone, and for one that does not live here.
+    /// Whether the group is a replica. False if it is unreplicated or unknown.
     #[must_use]
     pub fn is_replica(&self, group: GroupId) -> bool {
         self.home.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
     }
 
-    /// What Raft must know of a replica; `None` if the group does not live here, or is alone.
+    /// Returns a replica's Raft state; `None` if the group is unknown or unreplicated.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<ReplicaState> {
         let groups = self.home.groups.borrow();
@@ -93,19 +92,19 @@ impl<R: Rt> Log<R> {
         })
     }
 
-    /// The last entry of a group and the offset behind it; `None` if the group does not live here.
+    /// Returns a group's last index and end offset; `None` if the group is unknown.
     #[must_use]
     pub fn end_of(&self, group: GroupId) -> Option<(Index, Offset)> {
         self.home.groups.borrow().get(group).map(|g| (g.last_index, g.end_offset))
     }
 
-    /// The last entry that is known to be committed; `None` if no replica of the group lives here.
+    /// Returns the commit index; `None` if the group has no local replica.
     #[must_use]
     pub fn committed_of(&self, group: GroupId) -> Option<Index> {
         self.home.groups.borrow().get(group).and_then(|g| g.replica.as_ref()).map(|replica| replica.committed)
     }
 
-    /// The term of an entry: 0 before the first one, `None` behind the last one, and where it is not known any more.
+    /// Returns the term of an entry: 0 for index 0, `None` past the end or if no longer known.
     #[must_use]
     pub fn term_of(&self, group: GroupId, index: Index) -> Option<Term> {
         let groups = self.home.groups.borrow();
@@ -137,14 +136,14 @@ impl<R: Rt> Log<R> {
             }
             let Some(segments) = self.home.store.get(group)? else { return Ok(None) };
             match self.heed(group, segments.read_entries(from, bytes_max).await) {
-                // A segment has gone meanwhile: trimmed, or compacted.
+                // The segment was trimmed or compacted concurrently.
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 out => return out,
             }
         }
     }
 
-    /// The first entry that is in memory: the one after the last if there is none. `None` if the group does not live here.
+    /// Returns the first index in memory, or the next index if the tail is empty. `None` if the group is unknown.
     #[must_use]
     pub fn first_in_memory(&self, group: GroupId) -> Option<Index> {
         let groups = self.home.groups.borrow();
@@ -152,24 +151,22 @@ impl<R: Rt> Log<R> {
         Some(g.tail.first_index().unwrap_or(g.last_index.next()))
     }
 
-    /// Whether the batch of an idempotent producer is in the log already, committed or not, and at which offset: a leader proposes only what is
-    /// not. Refuses what does not follow, as [`Log::append`] does.
+    /// Returns the offset of an idempotent batch that is already in the log, committed or not. A leader checks this before proposing. Rejects invalid sequences like [`Log::append`].
     pub fn produced(&self, group: GroupId, batch: &Header, now_ms: i64) -> Result<Option<Offset>> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         g.producers.check(batch, self.home.arrival_ms(now_ms), g.config.producer_expiry_ms)
     }
 
-    /// Puts an entry at its index. If there is one already, it and all behind it go first: none of them may be committed.
-    /// A batch must be stamped with the offset at which the log ends then. An entry without records needs no more room than a note does: without
-    /// it a new leader commits nothing, and what fills the log could never go.
+    /// Appends an entry at its index, first truncating any entries from that index on. These must be uncommitted.
+    ///
+    /// A batch must be stamped with the resulting end offset. A Raft entry may use the control frame reserve: without it a new leader could commit nothing, and a full log could never drain.
     ///
     /// # Errors
-    /// [`LogError::Replica`] if Raft asks for what cannot be, which is a mistake of ours. If there is no room for the entry, what it was to take
-    /// the place of may be gone all the same.
+    /// [`LogError::Replica`] if the entry is invalid at its index, which is a bug. If the log has no capacity, the truncation may still have happened.
     pub fn append_entry(&self, group: GroupId, entry: Entry, now_ms: i64) -> Result<Lsn> {
         let header = self.check_entry(group, &entry)?;
-        // First, since that makes room: what goes may be all that there is to make room of.
+        // Truncate first: the replaced entries may be the only space that can be freed.
         self.truncate(group, Index(entry.index.0 - 1))?;
         if entry.kind == EntryKind::Batch {
             self.admit(entry.payload.len())?;
@@ -177,7 +174,7 @@ impl<R: Rt> Log<R> {
         self.put_entry(group, entry.term, entry.payload, header.as_ref(), now_ms)
     }
 
-    /// Refuses an entry that cannot come where it says. The header of a batch.
+    /// Checks that an entry is valid at its index. Returns the header if it is a batch.
     fn check_entry(&self, group: GroupId, entry: &Entry) -> Result<Option<Header>> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
@@ -205,7 +202,7 @@ impl<R: Rt> Log<R> {
         Ok(Some(header))
     }
 
-    /// Has the log end with the entry at `index`.
+    /// Removes all entries after `index`.
     fn truncate(&self, group: GroupId, index: Index) -> Result<()> {
         let home = &self.home;
         let (gone, file) = {
@@ -224,10 +221,10 @@ impl<R: Rt> Log<R> {
         Ok(())
     }
 
-    /// Puts the hard state. An entry that it calls committed must have been put before.
+    /// Records the hard state. Entries up to its commit index must already be appended.
     ///
     /// # Errors
-    /// [`LogError::Replica`] if it takes back a vote, a term or a commit, or speaks of entries that are not there.
+    /// [`LogError::Replica`] if it changes a vote, lowers the term or commit index, or commits past the log end.
     pub fn set_hard_state(&self, group: GroupId, hard: HardState) -> Result<Lsn> {
         {
             let groups = self.home.groups.borrow();
@@ -243,7 +240,7 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Puts who the members are.
+    /// Records the group membership.
     pub fn set_members(&self, group: GroupId, members: Members) -> Result<Lsn> {
         if !self.is_replica(group) {
             return Err(LogError::Replica { group, what: "it has no members: it is alone, or not here".into() });
@@ -258,7 +255,7 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// Entries up to `index` are committed: readers see those that are synced. Only a hard state tells a later start of it.
+    /// Commits entries up to `index`, making the synced ones readable. Only `set_hard_state` persists the commit index.
     pub fn commit(&self, group: GroupId, index: Index) {
         let moved = self.home.groups.borrow_mut().commit(group, index, self.home.config().settle_bytes);
         if let Some(high_watermark) = moved {

@@ -1,9 +1,8 @@
-//! Retention: where the log of each group begins, by the age and the size of what it holds.
+//! Retention: advances each group's log start offset by age and size.
 //!
-//! The leader of a group decides, by the time that the cluster agrees on, and tells the other replicas where its log begins (`server/src/node/starts.rs`).
+//! The leader decides, using the cluster's agreed time, and the server propagates its log start offset to the other replicas.
 //!
-//! A segment goes as a whole, once its newest record is too old. What is in memory goes batch by batch, so a group with little traffic needs no segments to keep
-//! to `retention.ms`. Groups are looked at when something of them is about to expire ([`crate::deadlines`]).
+//! A segment is deleted whole once its newest record expires. The tail expires batch by batch, so a low-traffic group honours `retention.ms` without segments. A group is checked when its data is about to expire ([`crate::deadlines`]).
 
 use crate::{
     config::GroupConfig,
@@ -19,28 +18,27 @@ use crate::{
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
-/// A time that is not known, such as that of an arrival while the clock is not certain. Nothing is old then; once the time is certain, it counts as that.
+/// An unknown time, such as an arrival while the clock is not trusted. It never expires, and is replaced by the current time once the clock is trusted.
 pub(crate) const UNKNOWN_MS: i64 = i64::MAX;
 
-/// Retention may be late by one part in so many of `retention.ms`, so that a group that is written to all the time is not trimmed all the time.
+/// Retention may lag by `retention.ms` divided by this, so that a busy group is not trimmed continuously.
 const LATE_PART: i64 = 16;
-/// No record goes earlier than this after it arrived, or than a [`LATE_PART`]th of `retention.ms`, whatever its timestamp: its consumers get a chance to read it.
-/// Kafka looks for expired segments as rarely as this.
+/// Minimum time that a record is kept after arrival, whatever its timestamp, so that consumers can read it. Capped at `retention.ms / SLACK_DIVISOR`. Matches Kafka's retention check interval.
 const GRACE_MS: i64 = 5 * 60 * 1000;
-/// For how long readers may still begin where the log began before, see [`crate::group::Group::readable_from`].
+/// Grace period for reads from the previous log start offset. See [`crate::group::Group::readable_from`].
 const FORMER_START_MS: i64 = 5 * 1000;
-/// All groups are looked at within this time after a start.
+/// Period after startup within which all groups are checked.
 const FIRST_LOOKS_MS: i64 = 60 * 1000;
-/// A replica that does not lead looks again within this time.
+/// Maximum interval between checks on a follower.
 const FOLLOWER_LOOKS_MS: i64 = 60 * 1000;
-/// When to look again while the time is not certain.
+/// Interval between checks while the clock is not trusted.
 const UNCERTAIN_LOOKS_MS: i64 = 10 * 1000;
-/// When to try again after the journal or the disk had no room.
+/// Retry delay when the journal or disk is full.
 const RETRY_MS: i64 = 1000;
-/// When to look again at a group of which something cannot be read.
+/// Retry delay after a read error.
 const RETRY_DAMAGED_MS: i64 = 10 * 60 * 1000;
 
-/// A part of a log that goes as a whole: a segment, or a batch in memory.
+/// Unit of expiry: a segment, or a batch in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     /// The offset after its last record.
@@ -52,7 +50,7 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// When it is too old. A record without a time, or of a clock that is ahead, is as old as its arrival: it holds up nothing for longer.
+    /// Returns the expiry time. A missing or future timestamp is replaced by the arrival time, so it cannot block retention.
     fn expires_ms(&self, retention_ms: i64) -> i64 {
         let written_ms = if self.max_timestamp < 0 { self.arrived_ms } else { self.max_timestamp.min(self.arrived_ms) };
         let grace_ms = (retention_ms / LATE_PART).min(GRACE_MS);
@@ -72,38 +70,38 @@ impl From<&TailEntry> for Part {
     }
 }
 
-/// What retention needs to know of a group's segments.
+/// Summary of a group's log as input to retention.
 #[derive(Clone, Debug)]
 pub(crate) struct Holdings {
     /// Sealed segments, oldest first.
     pub(crate) sealed: Vec<Sealed>,
-    /// The growing one.
+    /// The active segment.
     pub(crate) growing: Option<Part>,
     /// The first offset in memory: from there on the log is known batch by batch.
     pub(crate) in_memory_from: Offset,
     /// Bytes in all: segments, and what is not flushed yet.
     pub(crate) bytes: u64,
-    /// Where the log begins now.
+    /// Current log start offset.
     pub(crate) start: Offset,
-    /// Up to where it is committed and synced.
+    /// High watermark.
     pub(crate) end: Offset,
 }
 
-/// What retention does about a group.
+/// Result of a retention check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Decision {
-    /// Where the log is to begin, if that is later than now.
+    /// New log start offset, if it advances.
     pub(crate) start: Option<Offset>,
-    /// When to look again, in milliseconds since 1970.
+    /// Time of the next check, in Unix milliseconds.
     pub(crate) look_ms: i64,
 }
 
-/// How late retention may remove what is in memory. Kafka removes whole segments, and so is late by `segment.ms`.
+/// Returns the allowed lag for expiring batches in memory. Kafka deletes whole segments and so lags by up to `segment.ms`.
 fn late_ms(config: &GroupConfig, retention_ms: i64) -> i64 {
     (retention_ms / LATE_PART).min(millis(config.segment_ms))
 }
 
-/// When to look at a group first after a start, which costs a look at its growing segment: not at all of them at once.
+/// Returns the time of a group's first check after startup. Checks are staggered because each reads the active segment.
 pub(crate) fn first_look_ms(group: GroupId, config: &GroupConfig, now_ms: i64) -> i64 {
     let late_ms = config.retention_ms.map_or(FIRST_LOOKS_MS, |ms| late_ms(config, millis(ms))).clamp(1, FIRST_LOOKS_MS);
     now_ms.saturating_add((group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as i64 % late_ms)
@@ -113,7 +111,7 @@ fn millis(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
-/// When an entry that was just appended has to go.
+/// Returns the retention deadline of a newly appended entry.
 pub(crate) fn deadline_of(entry: &TailEntry, config: &GroupConfig) -> i64 {
     match config.retention_ms.filter(|_| config.delete) {
         Some(ms) => Part::from(entry).expires_ms(millis(ms)).saturating_add(late_ms(config, millis(ms))),
@@ -121,7 +119,7 @@ pub(crate) fn deadline_of(entry: &TailEntry, config: &GroupConfig) -> i64 {
     }
 }
 
-/// Decides where a log begins. `in_memory` are its newest batches, in order, from the first on that is in memory. Pure.
+/// Computes the new log start offset and the next check. `in_memory` yields the tail's batches in order. No I/O.
 pub(crate) fn decide(log: &Holdings, in_memory: impl Iterator<Item = Part>, config: &GroupConfig, now_ms: i64) -> Decision {
     if !config.delete {
         return Decision { start: None, look_ms: NEVER };
@@ -130,7 +128,7 @@ pub(crate) fn decide(log: &Holdings, in_memory: impl Iterator<Item = Part>, conf
     let mut look_ms = NEVER;
     if let Some(retention_ms) = config.retention_ms.map(millis) {
         let late_ms = late_ms(config, retention_ms);
-        // Memory knows more than a segment does, which has one time for all that it holds.
+        // Prefer the tail, which has a time per batch instead of per segment.
         let is_in_memory = log.in_memory_from <= start;
         let segments = log.sealed.iter().map(Part::from).chain(log.growing).filter(|_| !is_in_memory);
         for (part, late_ms) in segments.map(|segment| (segment, 0)).chain(in_memory.map(|batch| (batch, late_ms))) {
@@ -142,7 +140,7 @@ pub(crate) fn decide(log: &Holdings, in_memory: impl Iterator<Item = Part>, conf
                 look_ms = expires_ms.max(now_ms.saturating_add(RETRY_MS.max(late_ms)));
                 break;
             }
-            // Once anything goes, all that is too old goes with it.
+            // Once a trim is due, include everything that has expired.
             let wait_ms = if start > log.start { 0 } else { late_ms };
             if expires_ms.saturating_add(wait_ms) > now_ms {
                 look_ms = expires_ms.saturating_add(late_ms);
@@ -154,7 +152,7 @@ pub(crate) fn decide(log: &Holdings, in_memory: impl Iterator<Item = Part>, conf
     Decision { start: (start > log.start).then_some(start), look_ms }
 }
 
-/// Where the log begins once the oldest segments are gone without which it still has `bytes_max`, as Kafka does it.
+/// Returns the log start offset after deleting the oldest segments while at least `bytes_max` remain, as Kafka does.
 fn by_size(log: &Holdings, bytes_max: u64) -> Offset {
     let mut excess = log.bytes.saturating_sub(bytes_max);
     let gone = log.sealed.iter().take_while(|segment| {
@@ -168,8 +166,7 @@ fn by_size(log: &Holdings, bytes_max: u64) -> Offset {
 /// A producer's bytes in a checkpoint, at most.
 const PRODUCER_BYTES: usize = 115;
 
-/// Forgets the producers that were silent longest, in all groups alike, until those that are left take at most `bytes_max` in a
-/// checkpoint: it must leave room for entries in a journal file, whatever clients do.
+/// Expires the longest-idle producers of all groups until the rest fit in `bytes_max`. Keeps clients from growing the checkpoint until it fills a journal file.
 pub(crate) fn bound_producers(groups: &mut Groups, now_ms: i64, bytes_max: usize) {
     let ids = groups.ids();
     let mut silent_ms = 24 * 3600 * 1000;
@@ -183,13 +180,13 @@ pub(crate) fn bound_producers(groups: &mut Groups, now_ms: i64, bytes_max: usize
     }
 }
 
-/// Looks after groups when they are due, and after producers and the free space of the disk now and then, until the log stops.
+/// Runs retention for due groups, bounds producer state and checks disk space, until the log stops.
 pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     let (mut entries_synced, mut was_certain) = (0, false);
     while !home.stopping() {
         home.nap(to_next(&home.rt, home.config().maintain_every)).await;
         home.note_space().await;
-        // What comes to be due meanwhile waits for the next turn.
+        // Groups that become due during this pass wait for the next one.
         let clock_ms = home.clock_ms();
         let now_ms = clock_ms.unwrap_or_else(|| home.rt.wall_ms());
         if !std::mem::replace(&mut was_certain, clock_ms.is_some()) && clock_ms.is_some() {
@@ -216,7 +213,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     }
 }
 
-/// Reads the index of the growing segment, if nobody has since the start: it says how old the records are.
+/// Loads the active segment's index, which has the record timestamps, unless already loaded.
 pub(crate) async fn load_growing<R: Rt>(home: &Rc<Home<R>>, group: GroupId, segments: &GroupSegments<R>) -> Result<()> {
     if !segments.is_unread() {
         return Ok(());
@@ -228,15 +225,15 @@ pub(crate) async fn load_growing<R: Rt>(home: &Rc<Home<R>>, group: GroupId, segm
     }
 }
 
-/// When to look at a group again after this.
+/// Returns the retry delay for an error.
 pub(crate) fn retry_after_ms(error: &LogError) -> i64 {
     if matches!(error, LogError::Full { .. }) || error.is_disk_full() { RETRY_MS } else { RETRY_DAMAGED_MS }
 }
 
-/// Deals with a failure of what was done to a group; whether the log has stopped.
+/// Handles the result of retention or compaction. Returns true if the log has stopped.
 pub(crate) async fn over<R: Rt>(home: &Home<R>, group: GroupId, what: &str, done: Result<()>) -> bool {
     match done {
-        // What is damaged waits to be dropped.
+        // A damaged replica will be dropped and rebuilt.
         Ok(()) | Err(LogError::UnknownGroup { .. } | LogError::Full { .. } | LogError::Damaged { .. }) => {}
         Err(LogError::Stopped { .. }) => return true,
         Err(error) if error.is_disk_full() => home.note_space().await,
@@ -246,7 +243,7 @@ pub(crate) async fn over<R: Rt>(home: &Home<R>, group: GroupId, what: &str, done
     false
 }
 
-/// Removes what is too old or too much of a group, and notes when to look again.
+/// Applies retention to a group and schedules its next check.
 async fn retain<R: Rt>(home: &Rc<Home<R>>, group: GroupId, now_ms: i64, is_certain: bool) -> Result<()> {
     let segments = home.store.get(group)?;
     if let Some(segments) = &segments
@@ -263,7 +260,7 @@ async fn retain<R: Rt>(home: &Rc<Home<R>>, group: GroupId, now_ms: i64, is_certa
             segments.iter().for_each(|segments| segments.bound_arrivals(now_ms));
         }
         if !decides {
-            // The leader removes what is too old. This replica looks again in case it leads by then.
+            // Only the leader applies retention. Check again in case this replica becomes leader.
             let again_ms = g.config.retention_ms.map_or(FOLLOWER_LOOKS_MS, |ms| late_ms(&g.config, millis(ms)));
             groups.retain_by(group, now_ms.saturating_add(again_ms.clamp(RETRY_MS, FOLLOWER_LOOKS_MS)));
             return Ok(());
@@ -276,7 +273,7 @@ async fn retain<R: Rt>(home: &Rc<Home<R>>, group: GroupId, now_ms: i64, is_certa
             start: g.start_offset,
             end: g.lasting_offset(),
         };
-        // Without a certain time only the size counts.
+        // Without a trusted clock, only size-based retention applies.
         let by_size = (!is_certain).then(|| GroupConfig { retention_ms: None, ..g.config.clone() });
         let config = by_size.as_ref().unwrap_or(&g.config);
         let mut decision = decide(&holdings, g.tail.from(g.start_offset).map(Part::from), config, now_ms);

@@ -1,25 +1,25 @@
-//! Back-pressure: producers wait here, in order of arrival, while the log has no room for another batch.
+//! Backpressure: producers wait in FIFO order while the log has no capacity.
 //!
-//! The order matters: a connection that has its next batch at hand would otherwise take the room each time before the others wake up, until these are refused.
+//! Without the ordering, a connection that always has a batch ready would take the freed capacity first and starve the others until they are rejected.
 
 use crate::{home::Home, log::Log};
 use millpond_runtime::{Nanos, Rt, rt::timeout};
 use std::{cell::Cell, time::Duration};
 use tokio::sync::Mutex;
 
-/// How often a producer that waits checks whether the disk is full: that is reported at once.
+/// Interval at which a waiting producer checks for a full disk, which ends the wait.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// The producers that wait for room in one log.
+/// Queue of producers waiting for capacity in one log.
 #[derive(Default)]
 pub(crate) struct RoomQueue {
     turn: Mutex<()>,
     waiting: Cell<usize>,
-    /// When a producer that had waited found room last.
+    /// Last time a waiting producer was admitted.
     found: Cell<Nanos>,
 }
 
-/// One of those that wait, until it is dropped.
+/// Guard that counts one waiting producer.
 struct Waiting<'a>(&'a RoomQueue);
 
 impl<'a> Waiting<'a> {
@@ -42,16 +42,15 @@ impl<R: Rt> Home<R> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Whether a producer may append without waiting: there is room, and no other producer waits for it.
+    /// Whether a producer may append without waiting: the log has capacity and the queue is empty.
     #[must_use]
     pub fn admits(&self) -> bool {
         self.home.producers.waiting.get() == 0 && self.home.has_room()
     }
 
-    /// Waits until there is room and all producers that came before have had their turn; the caller appends before it awaits anything else.
+    /// Waits in FIFO order for capacity. The caller must append before awaiting anything else.
     ///
-    /// Returns without room if no producer has found any for `patience`, if the disk is full or if the log stops: the append then reports what is missing. However
-    /// many wait, none is refused while the log makes progress.
+    /// Returns without capacity if no producer was admitted for `stall_timeout`, the disk is full or the log stops; the append then reports the cause. No producer times out while the log makes progress.
     pub async fn wait_turn(&self, patience: Duration) {
         let (home, queue) = (&self.home, &self.home.producers);
         let began = home.rt.mono();
@@ -63,7 +62,7 @@ impl<R: Rt> Log<R> {
             if left.is_zero() {
                 return;
             }
-            // Running out of time is fine: it looks again.
+            // On timeout the loop checks again.
             let _ = timeout(&home.rt, left.min(CHECK_EVERY), home.wait_room()).await;
         }
         if home.has_room() {

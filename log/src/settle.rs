@@ -1,8 +1,12 @@
-//! Moves entries from memory into segments, in the background.
+//! The flusher: a background task that moves entries from memory to segments.
 //!
-//! In order, and each step durable before the next begins: the entries are synced in the journal; they are written to the
-//! segment and synced; the note about it is put into the journal; the note is synced; only then may the entries leave
-//! memory and their journal file be used again. A crash between any two of these repeats work and loses none.
+//! Each step is durable before the next begins:
+//! - The entries are synced in the journal.
+//! - They are written to the segment and synced.
+//! - A `Flushed` frame is appended to the journal and synced.
+//! - The entries may be evicted and their journal file recycled.
+//!
+//! A crash between steps repeats work but loses no data.
 
 use crate::{
     config::LogConfig,
@@ -19,26 +23,26 @@ use crate::{
 use millpond_runtime::{GroupId, Index, Offset, Rt};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
-/// Groups settled in one go before new ones are picked.
+/// Maximum groups flushed per round.
 const ROUND_MAX: usize = 32;
-/// Groups settled side by side at most: while one is compressed another is written and a third is synced.
+/// Maximum concurrent flushes: one compressing, one writing and one syncing.
 const SIDE_BY_SIDE_MAX: usize = 3;
-/// Each of them may take this part of the tail's memory for what it makes.
+/// The buffers of concurrent flushes may use the tail's memory limit divided by this.
 const RUN_PART: usize = 8;
-/// How long to wait when the disk or the journal has no room.
+/// Retry delay when the disk or journal is full.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// What is to be settled now.
+/// Groups selected for a flush round.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Pick {
     pub(crate) groups: Vec<GroupId>,
-    /// zstd level; 0 when speed matters more than size: short of memory, or where others want the CPU.
+    /// zstd level; 0 under memory pressure or CPU contention.
     pub(crate) level: i32,
 }
 
-/// Decides what to settle: groups that have enough; and under pressure first those that hold back the oldest journal file, however little
-/// they have. Behind groups that have enough again by the time that they are settled they would never come. Short of memory those with the most come before
-/// all that have enough, since each costs a sync or two, whatever it has; where both is scarce, each of the two gets its half.
+/// Selects the groups for a flush round. Without pressure, these are the `ready` groups.
+///
+/// Under journal file pressure, the groups that pin the oldest files come first, however small; busy groups would otherwise starve them. Under memory pressure, the largest groups come first, since a flush costs one or two syncs whatever its size. Under both, each kind gets half of those slots.
 pub(crate) fn pick(
     ready: impl Iterator<Item = GroupId>,
     by_need: impl Iterator<Item = (u64, GroupId)>,
@@ -59,12 +63,12 @@ pub(crate) fn pick(
     Pick { groups, level: if pressure.memory { 0 } else { level } }
 }
 
-/// Groups of a round that are picked because they have enough.
+/// Returns the maximum number of ready groups in a round.
 const fn enough_max(pressure: Pressure) -> usize {
     if pressure.is_any() { ROUND_MAX / 2 } else { ROUND_MAX }
 }
 
-/// Settles until the log stops.
+/// Flushes until the log stops.
 pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     while !home.stopping() {
         match round(&home).await {
@@ -84,7 +88,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     }
 }
 
-/// Whether settling may be tried again after this.
+/// Whether a flush may be retried after this error.
 fn passes(error: &LogError) -> bool {
     matches!(error, LogError::Stopped { .. } | LogError::Full { .. }) || error.is_disk_full()
 }
@@ -100,7 +104,7 @@ async fn round<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
         let pressure = home.pressure();
         let mut groups = home.groups.borrow_mut();
         let ready: Vec<GroupId> = std::iter::from_fn(|| groups.next_ready()).take(enough_max(pressure)).collect();
-        // Nothing is settled into those that are damaged, and they must not take the place of others.
+        // Damaged groups cannot be flushed and must not use up slots.
         let is_well = |group: &GroupId| home.store.damage.of(*group).is_none();
         let level = if home.rt.is_crowded() { 0 } else { home.config().compression_level };
         let by_need = groups.by_need().filter(|(_, group)| is_well(group));
@@ -114,26 +118,25 @@ async fn round<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
             let next = groups.borrow_mut().next();
             let Some(group) = next else { return Ok::<_, LogError>(worked) };
             worked |= match settle(home, group, pick.level).await {
-                // At once, before the others note anything: a sync that failed may have lost what another one then calls synced.
+                // Halt before another flush is journaled: a failed sync may have lost data that a later sync would report as durable.
                 Err(error) if !passes(&error) => fail(home, &error),
                 settled => settled?,
             };
         }
     };
-    // Each goes on to its end whatever becomes of the others: a write that was given up could still reach the disk, after what is
-    // written there next.
+    // Never cancel a flush when another fails: an abandoned write could land after a later write to the same position.
     for one in join((0..side_by_side(home.config())).map(|_| one_by_one()).collect()).await {
         worked |= one?;
     }
     Ok(worked)
 }
 
-/// How many groups are settled side by side.
+/// Returns the number of concurrent flushes.
 fn side_by_side(config: &LogConfig) -> usize {
     (config.tail_bytes_max / RUN_PART / config.settle_run_bytes_max).clamp(1, SIDE_BY_SIDE_MAX)
 }
 
-/// Deletes what trims and drops have left.
+/// Runs the pending deletions of trims and drops.
 async fn chores<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
     let mut worked = false;
     loop {
@@ -153,13 +156,13 @@ async fn chores<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
     }
 }
 
-/// Settles what a group has, up to the bound of one run. False if there was nothing, or somebody else is at it.
+/// Runs one flush of a group. Returns false if there was nothing to do or another task holds the claim.
 async fn settle<R: Rt>(home: &Rc<Home<R>>, group: GroupId, level: i32) -> Result<bool> {
     let Some(claim) = home.store.claim(group) else { return Ok(false) };
     Ok(settle_upto(home, &claim, group, Index(u64::MAX), level).await? || home.carry(group)?)
 }
 
-/// Settles all that a group has up to the entry, for somebody who has claimed it, as far as it is committed and synced.
+/// Flushes all committed and synced entries of a claimed group up to `upto`.
 pub(crate) async fn settle_all<R: Rt>(home: &Rc<Home<R>>, claim: &Claim<R>, group: GroupId, upto: Index) -> Result<()> {
     loop {
         match settle_upto(home, claim, group, upto, home.config().compression_level).await {
@@ -171,9 +174,9 @@ pub(crate) async fn settle_all<R: Rt>(home: &Rc<Home<R>>, claim: &Claim<R>, grou
     }
 }
 
-/// Settles what a group has up to the entry, up to the bound of one run, for somebody who has claimed it. False if there was nothing.
+/// Runs one bounded flush of a claimed group, up to `upto`. Returns false if there was nothing to flush.
 async fn settle_upto<R: Rt>(home: &Rc<Home<R>>, _: &Claim<R>, group: GroupId, upto: Index, level: i32) -> Result<bool> {
-    // A log that closes takes no notes, so its segments may be ahead of the journal.
+    // A closing log rejects control frames, so its segments may already be ahead of the journal.
     if home.stopping() {
         return Err(LogError::Stopped { why: "closing".into() });
     }
@@ -195,7 +198,7 @@ async fn settle_upto<R: Rt>(home: &Rc<Home<R>>, _: &Claim<R>, group: GroupId, up
     let times = Times { now_ms, first_ms, last_ms: home.arrival_ms(now_ms) };
     let bytes: usize = entries.iter().map(|e| e.entry.payload.len()).sum();
     let batch: Vec<Entry> = entries.into_iter().map(|e| e.entry).collect();
-    // What grows is read once after a start.
+    // The first flush after startup loads the active segment's index and may find corruption.
     if let Err(error) = segments.growing().await
         && damage::is_lasting(&error)
         && home.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
@@ -207,7 +210,7 @@ async fn settle_upto<R: Rt>(home: &Rc<Home<R>>, _: &Claim<R>, group: GroupId, up
     let name = mark.name;
     let segment = Some(SegmentMark { base_offset: name.base_offset, generation: name.generation, position: mark.position });
     let settled = Settled { index, term, next_offset, segment };
-    // The segment is ahead of the journal now: nothing else may happen to the group before the note is in.
+    // The segment is now ahead of the journal: hold the claim until the flush is recorded.
     loop {
         match home.note_settled(group, settled) {
             Ok(noted) => {
@@ -222,8 +225,7 @@ async fn settle_upto<R: Rt>(home: &Rc<Home<R>>, _: &Claim<R>, group: GroupId, up
     }
 }
 
-/// A trim may have overtaken the settled end: then what grows is all trimmed, and a new segment begins with what
-/// comes. The old one goes first, once the trim is synced.
+/// Deletes the active segment if a trim has passed the flush position, so that this flush starts a new one. Waits for the trim to be synced first.
 async fn begin_anew<R: Rt>(home: &Rc<Home<R>>, group: GroupId, segments: &crate::segment::GroupSegments<R>) -> Result<()> {
     let (start, lsn) = {
         let groups = home.groups.borrow();
@@ -261,7 +263,7 @@ impl<R: Rt> Home<R> {
         };
         let mut searched = start;
         loop {
-            // What was compacted is looked for in segments, though it may still be in memory.
+            // Search the compacted range in segments, even if it is still in memory.
             let first = self.groups.borrow().get(group).and_then(|g| Some(g.tail.first_offset()?.max(g.compacted)));
             let Some(segments) = self.store.get(group)?.filter(|_| first.is_none_or(|first| first > searched)) else { break };
             let Some(end) = segments.next_offset().filter(|end| *end > searched) else { break };
@@ -273,7 +275,7 @@ impl<R: Rt> Home<R> {
             {
                 return Ok(Some(found));
             }
-            // What was in memory may have moved into segments while we searched them: then they are searched on.
+            // Entries may have been flushed and evicted during the search, so check the segments again.
             searched = end;
         }
         let groups = self.groups.borrow();

@@ -1,10 +1,8 @@
-//! Snapshots: what a replica needs that lacks entries which nobody has any more, since they were trimmed or compacted. A list of segments as they
-//! are, and what else must be known of the log at its last entry ([`Manifest`]).
+//! Snapshots for replicas that need trimmed or compacted entries. A snapshot is a set of segment files plus the log's state at its last entry ([`Manifest`]).
 //!
-//! - [`take`] one: everything committed is settled, so that segments hold all of it, and the files are held open.
-//! - [`receive`] one: files go into a directory of their own beside the replica's, and are checked block by block.
-//! - [`install`] one: a single note in the journal, after which the replica's segments are those of that directory. A crash before it leaves the
-//!   old replica, one behind it the new one; a start removes the directory that does not count.
+//! - `take` flushes all committed entries and holds the segment files open.
+//! - `receive` writes the files to a new directory beside the replica's and verifies each block.
+//! - `install` switches to that directory with one journal frame. A crash leaves the old replica or the new one, and startup removes the unused directory.
 
 mod install;
 mod manifest;

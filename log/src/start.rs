@@ -1,4 +1,4 @@
-//! Opening a journal home: a first start, a clean start or a start after a crash are the same road.
+//! Opens a log directory. First start, clean restart and crash recovery share one code path.
 
 use crate::{
     compaction,
@@ -42,9 +42,9 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
         rt.create_dir_all(made).await?;
     }
     for parent in dir.ancestors().take(3).chain([journal_dir.as_path(), &groups_dir]) {
-        // A relative path ends in nothing, by which the directory is meant that we are in.
+        // The last ancestor of a relative path is empty and means the current directory.
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        // Also what an earlier process did to names and died before it synced them.
+        // Also persists directory changes that an earlier process did not sync.
         rt.sync_dir(parent).await?;
     }
     let mut found = recover(&rt, &journal_dir, &config).await?;
@@ -72,8 +72,7 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
     recovered.groups = groups.len();
     recovered.entries = groups.values().map(|g| g.tail.unsettled() as u64).sum();
     if let Some(last) = &last {
-        // The last flush may be good and its sync may never have ended: it must be durable before anybody sees it,
-        // and before files are removed on the strength of it.
+        // The last commit may be intact but unsynced. Make it durable before serving it or deleting files based on it.
         last.file.sync().await?;
     }
     let trash = Rc::new(Trash::open(&rt, dir.join("trash"), config.trash_step_bytes).await?);
@@ -97,7 +96,7 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
     Ok((home, recovered))
 }
 
-/// A home with data of groups and an empty journal is not a first start: somebody took the journal away.
+/// Fails if group data exists with an empty journal, which means that the journal was removed.
 async fn refuse_orphans<R: Rt>(rt: &R, journal_dir: &Path, groups_dir: &Path) -> Result<()> {
     let names = rt.list(groups_dir).await?;
     match names.first() {
@@ -111,9 +110,9 @@ async fn refuse_orphans<R: Rt>(rt: &R, journal_dir: &Path, groups_dir: &Path) ->
     }
 }
 
-/// Marks spare files as such, since their old names may come back, and removes those of another length.
+/// Marks spare files as unused, since their old names may reappear, and removes those of another length.
 ///
-/// A crash between a rename and its sync can leave both names. The spare name goes then, whatever the other one is: a file that is in use or another spare.
+/// A crash between a rename and its sync can leave both names. The spare name is then removed, whether the other is a live file or another spare.
 async fn usable_spares<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, config: &LogConfig) -> Result<BTreeSet<u64>> {
     let mut usable = BTreeSet::new();
     for &seq in spares {
@@ -171,7 +170,7 @@ fn state<R: Rt>(found: Found<R>, stamps: Stamps) -> State<R> {
     }
 }
 
-/// Begins the first file of a new journal, and marks the last flush of an old one. No task runs yet.
+/// Starts the first file of a new journal, or writes a sync marker in an existing one. Runs before the tasks start.
 async fn begin_writing<R: Rt>(home: &Rc<Home<R>>, fresh: bool) -> Result<()> {
     if fresh {
         if home.journal.state.borrow().prepared.is_empty() {

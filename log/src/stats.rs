@@ -1,4 +1,4 @@
-//! Counters of a journal home, for `/metrics` and for tests.
+//! Counters of a log directory, for `/metrics` and tests.
 
 /// Upper bounds of the sync latency buckets, in microseconds; one more bucket takes the rest.
 pub const SYNC_BUCKETS_US: [u64; 14] = [25, 50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 1_000_000];
@@ -7,11 +7,11 @@ pub const SYNC_BUCKETS_US: [u64; 14] = [25, 50, 100, 200, 400, 800, 1_600, 3_200
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogStats {
-    /// Flushes whose sync returned: device flushes of the journal.
+    /// Completed journal commits, each one device sync.
     pub syncs: u64,
-    /// Of those, empty ones that only mark the flush before.
+    /// Commits that were only sync markers.
     pub marks: u64,
-    /// Entries whose sync returned.
+    /// Entries synced.
     pub entries_synced: u64,
     /// Bytes written to the journal, with headers and padding.
     pub bytes_journaled: u64,
@@ -19,41 +19,41 @@ pub struct LogStats {
     pub bytes_appended: u64,
     /// Bytes of entries moved into segments.
     pub bytes_settled: u64,
-    /// Settling runs that were noted in the journal.
+    /// Flush runs recorded in the journal.
     pub settles: u64,
-    /// How often entries that cannot be settled were written anew, so that they do not hold back the oldest journal file.
+    /// Rewrites of uncommitted entries to unpin the oldest journal file.
     pub carried: u64,
-    /// Snapshots that took the place of what a replica had.
+    /// Snapshots installed.
     pub installs: u64,
     /// Segments that were sealed for their age, however small, to be compacted.
     pub seals_for_compaction: u64,
     /// Compaction runs that rewrote something.
     pub compactions: u64,
-    /// Compaction runs that gave something up, since what they read was trimmed away or dropped.
+    /// Compaction runs that discarded work because an input was trimmed or dropped.
     pub compactions_overtaken: u64,
-    /// Flushes per latency bucket of write and sync together; bounds in [`SYNC_BUCKETS_US`].
+    /// Histogram of commit latency (write and sync); bounds in [`SYNC_BUCKETS_US`].
     pub sync_latency: [u64; SYNC_BUCKETS_US.len() + 1],
     /// Sum of the latencies, in microseconds.
     pub sync_latency_sum_us: u64,
-    /// Memory of unsettled entries.
+    /// Memory of unflushed entries.
     pub tail_unsettled_bytes: u64,
-    /// Memory of settled entries kept as a cache.
+    /// Memory of cached, flushed entries.
     pub tail_cached_bytes: u64,
     /// Appended, not synced yet.
     pub unsynced_bytes: u64,
-    /// Journal files that hold something.
+    /// Journal files that hold commits.
     pub files_live: u64,
     /// Journal files prepared for use.
     pub files_prepared: u64,
     /// Journal files written with zeros from scratch.
     pub files_made: u64,
-    /// Of those, files beyond the configured number, to empty a journal that was full to the brim.
+    /// Files created beyond the configured maximum to drain a full journal.
     pub files_extra: u64,
     /// Journal files used again.
     pub files_recycled: u64,
-    /// Files that have left their places and are on the disk as yet.
+    /// Deleted files whose space is not yet freed.
     pub files_in_trash: u64,
-    /// Groups that live here.
+    /// Groups in this log directory.
     pub groups: u64,
     /// Whether appends are refused because the disk is full.
     pub disk_full: bool,
@@ -66,7 +66,7 @@ pub struct LogStats {
 }
 
 impl LogStats {
-    /// Counts one flush that took `us` microseconds.
+    /// Records a commit that took `us` microseconds.
     pub(crate) fn record_sync(&mut self, us: u64) {
         let bucket = SYNC_BUCKETS_US.iter().position(|&bound| us <= bound).unwrap_or(SYNC_BUCKETS_US.len());
         self.sync_latency[bucket] += 1;

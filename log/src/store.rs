@@ -1,8 +1,6 @@
-//! The segments of all groups of a home, and who may touch them.
+//! The segments of all groups of a log directory, and the locks on them.
 //!
-//! Reading needs no permission. Appending and removing do, and compacting does beside them: a [`Claim`] on the group. What a trim
-//! or a drop leaves to be deleted waits as a chore until its note in the journal is synced, so that a crash never finds
-//! files gone that the journal still counts on.
+//! Reads take no lock. Appending and deleting take one [`Claim`] on the group, and compaction a separate one. Deletions for a trim or drop wait until its journal frame is synced, so recovery never refers to missing files.
 
 use crate::{
     config::LogConfig,
@@ -22,24 +20,24 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Unpacked blocks that are kept for readers who stopped inside one, as a part of the tail's memory.
+/// The block cache size is the tail's memory limit divided by this.
 const BLOCK_CACHE_SHARE: usize = 16;
 
-/// Files to be deleted once a note is synced.
+/// Files to delete once a journal frame is synced.
 pub(crate) enum Chore<R: Rt> {
     /// Segments before the offset.
     Trim(GroupId, Offset),
-    /// All of them.
+    /// All segments of a group.
     Drop(Rc<GroupSegments<R>>),
 }
 
-/// See the module.
+/// Segments, claims and pending deletions of all groups.
 pub(crate) struct Store<R: Rt> {
     dir: PathBuf,
     handles: Rc<Handles<R>>,
     groups: RefCell<BTreeMap<GroupId, Rc<GroupSegments<R>>>>,
     claimed: RefCell<BTreeSet<(GroupId, Right)>>,
-    /// Somebody has given up a claim.
+    /// Signalled when a claim is released.
     released: Notify,
     chores: RefCell<VecDeque<(Lsn, Chore<R>)>>,
     /// Groups whose files are being deleted, or are about to be.
@@ -49,13 +47,12 @@ pub(crate) struct Store<R: Rt> {
 }
 
 impl<R: Rt> Store<R> {
-    /// Turns for reads of segments.
+    /// Returns the limiter for segment reads.
     pub(crate) fn lane(&self) -> &Lane<R> {
         self.handles.lane()
     }
 
-    /// Finds the segments of all groups, and removes directories of groups that are no more. Everything that `groups` say must
-    /// be on stable media by now, since files are removed on the strength of it.
+    /// Opens the segments of all groups and removes unused group directories. The state in `groups` must be durable, since files are deleted based on it.
     pub(crate) async fn open<'a>(
         rt: &R,
         dir: &Path,
@@ -76,7 +73,7 @@ impl<R: Rt> Store<R> {
             let at = group_dir(dir, group.id, installs(group));
             dirs.insert(name_of(group.id, installs(group)));
             let segments = match GroupSegments::open(handles.clone(), at.clone(), group.id, mark, settled.index, group.start_offset).await {
-                // The others have what this one lacks.
+                // A replica can be rebuilt from the others.
                 Err(error) if group.replica.is_some() && damage::is_lasting(&error) => {
                     damage.find(group.id, &error);
                     GroupSegments::new(handles.clone(), at, group.id)
@@ -105,7 +102,7 @@ impl<R: Rt> Store<R> {
         })
     }
 
-    /// A group's segments, if it has any. Not those that are damaged.
+    /// Returns a group's segments, if any. Fails if they are damaged.
     pub(crate) fn get(&self, group: GroupId) -> Result<Option<Rc<GroupSegments<R>>>> {
         self.damage.refuse(group)?;
         Ok(self.groups.borrow().get(&group).cloned())
@@ -134,12 +131,12 @@ impl<R: Rt> Store<R> {
         self.damage.forget(group);
     }
 
-    /// Whether files of a group that was dropped may still be there: another one of this number would have the same names.
+    /// Whether a dropped group may still have files, which would collide with a new group of that id.
     pub(crate) fn is_dropping(&self, group: GroupId) -> bool {
         self.dropping.borrow().contains(&group)
     }
 
-    /// A chore of a group is done.
+    /// Records that one pending deletion of a group has finished.
     pub(crate) fn done(&self, group: GroupId) {
         if !self.has_chores(group) {
             self.dropping.borrow_mut().remove(&group);
@@ -150,7 +147,7 @@ impl<R: Rt> Store<R> {
         self.chores.borrow().iter().any(|(_, chore)| chore.group() == group)
     }
 
-    /// The group's segments are these from here on. What it had before is to be deleted once `lsn` is synced.
+    /// Replaces a group's segments. The old ones are deleted once `lsn` is synced.
     pub(crate) fn replaced(&self, group: GroupId, new: Rc<GroupSegments<R>>, lsn: Lsn) {
         if let Some(before) = self.groups.borrow_mut().insert(group, new) {
             before.doom();
@@ -158,12 +155,12 @@ impl<R: Rt> Store<R> {
         }
     }
 
-    /// Where the segments are put that a snapshot brings.
+    /// Returns a group's segment directory after `installs` snapshots.
     pub(crate) fn dir_of(&self, group: GroupId, installs: u32) -> PathBuf {
         group_dir(&self.dir, group, installs)
     }
 
-    /// What the segments of all groups share.
+    /// Returns the shared segment cache.
     pub(crate) fn handles(&self) -> &Rc<Handles<R>> {
         &self.handles
     }
@@ -173,12 +170,12 @@ impl<R: Rt> Store<R> {
         self.chores.borrow_mut().push_back((lsn, Chore::Trim(group, start)));
     }
 
-    /// The next chore whose note is synced and whose group nobody else has claimed.
+    /// Takes the next deletion whose frame is synced and whose group is unclaimed.
     pub(crate) fn take_chore(self: &Rc<Self>, synced: Lsn) -> Option<(Chore<R>, Claim<R>)> {
         let mut chores = self.chores.borrow_mut();
         let claimed = self.claimed.borrow();
         let free = |chore: &Chore<R>| {
-            // Trims may overtake a compaction. Dropping waits for its end, which is near: it must find all files.
+            // Trims may run during a compaction. A drop waits for the cancelled compaction to end, so that it sees all files.
             let compacting = matches!(chore, Chore::Drop(_)) && claimed.contains(&(chore.group(), Right::Compact));
             !compacting && !claimed.contains(&(chore.group(), Right::Change))
         };
@@ -189,12 +186,12 @@ impl<R: Rt> Store<R> {
         Some((chore, claim))
     }
 
-    /// Nobody else may append to or remove the group's segments until the claim is dropped. `None` if somebody else has it.
+    /// Takes the exclusive claim to append to or delete a group's segments; `None` if it is held.
     pub(crate) fn claim(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
         self.claim_to(group, Right::Change)
     }
 
-    /// Waits until nobody else has the claim, and takes it.
+    /// Waits for the claim to be free and takes it.
     pub(crate) async fn claim_soon(self: &Rc<Self>, group: GroupId) -> Claim<R> {
         loop {
             let released = self.released.notified();
@@ -205,13 +202,12 @@ impl<R: Rt> Store<R> {
         }
     }
 
-    /// Nobody else may receive a snapshot of the group.
+    /// Takes the exclusive claim to receive a snapshot of the group.
     pub(crate) fn claim_receipt(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
         self.claim_to(group, Right::Receive)
     }
 
-    /// Nobody else may compact the group's segments. Settling and trimming go on: a compaction may take minutes, and while a
-    /// group is not settled it holds back the journal of all.
+    /// Takes the exclusive claim to compact a group. Does not block flushes or trims: compaction may take minutes, and an unflushed group pins the shared journal.
     pub(crate) fn claim_compaction(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
         self.claim_to(group, Right::Compact)
     }
@@ -230,7 +226,7 @@ impl<R: Rt> Chore<R> {
     }
 }
 
-/// What may be done to a group's segments by one at a time.
+/// Kind of exclusive access to a group's segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Right {
     /// Append, trim, drop.
@@ -241,7 +237,7 @@ enum Right {
     Receive,
 }
 
-/// A right to a group's segments.
+/// Lock guard for one kind of access to a group's segments.
 pub(crate) struct Claim<R: Rt> {
     store: Rc<Store<R>>,
     group: GroupId,
@@ -261,12 +257,12 @@ fn group_dir(dir: &Path, group: GroupId, installs: u32) -> PathBuf {
     dir.join(name_of(group, installs))
 }
 
-/// The name of a group's directory: its number; behind a dot how many snapshots it has installed, if any.
+/// Returns a group's directory name: `<id>`, or `<id>.<installs>` after a snapshot install.
 fn name_of(group: GroupId, installs: u32) -> String {
     if installs == 0 { group.0.to_string() } else { format!("{}.{installs}", group.0) }
 }
 
-/// Whose directory bears this name; `None` if it is not one of ours.
+/// Parses the group id from a directory name; `None` if it is not a group directory.
 fn group_of(name: &str) -> Option<GroupId> {
     let (group, installs) = name.split_once('.').unwrap_or((name, "0"));
     let (group, installs) = (GroupId(group.parse().ok()?), installs.parse().ok()?);

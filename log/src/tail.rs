@@ -5,15 +5,14 @@
 //!   ^ front                             ^ entries[cached]                            ^ back
 //! ```
 //!
-//! Indexes are dense, offsets never go back. Entries leave only at the front: by eviction (cached ones) or by trim.
-//! An unsettled entry becomes a cached one when the note that it is settled has itself been synced.
+//! Indexes have no gaps and offsets never decrease. Eviction (of cached entries) and trims remove entries at the front; truncation removes them at the back. An entry becomes cached once the journal frame that records its flush is synced.
 
 use crate::{entry::Entry, log::ReadOut, retention::UNKNOWN_MS};
 use bytes::Bytes;
 use millpond_runtime::{Index, Offset};
 use std::collections::VecDeque;
 
-/// What an entry costs beside its payload, in bytes, roughly.
+/// Approximate memory overhead per entry, in bytes.
 pub const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// One entry in memory.
@@ -25,33 +24,33 @@ pub struct TailEntry {
     pub next_offset: Offset,
     /// Largest timestamp of its records; `i64::MIN` for an entry without records.
     pub max_timestamp: i64,
-    /// When it was appended, in milliseconds since 1970; of an entry that a start has found, the time of its records if that can be.
+    /// Append time in Unix milliseconds. For a recovered entry, its max record timestamp, if any.
     pub arrived_ms: i64,
     /// The journal file that holds it.
     pub file_seq: u64,
 }
 
 impl TailEntry {
-    /// What it costs in memory.
+    /// Returns the entry's memory use in bytes.
     #[must_use]
     pub fn cost(&self) -> usize {
         self.entry.payload.len() + ENTRY_OVERHEAD_BYTES
     }
 }
 
-/// Bytes that a change moved, for the accounts of the whole journal.
+/// Change in a tail's memory use, for the log directory's accounting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use = "the accounts of the journal depend on it"]
 pub struct Moved {
-    /// Unsettled bytes that became cached or went.
+    /// Unflushed bytes that were flushed or removed.
     pub unsettled: usize,
-    /// Cached bytes that came.
+    /// Bytes added to the cache.
     pub cached_in: usize,
-    /// Cached bytes that went.
+    /// Bytes removed from the cache.
     pub cached_out: usize,
 }
 
-/// See the module.
+/// The newest entries of a group: cached flushed entries followed by unflushed ones.
 #[derive(Debug, Default)]
 pub struct Tail {
     entries: VecDeque<TailEntry>,
@@ -61,7 +60,7 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// Memory of unsettled entries.
+    /// Memory of unflushed entries.
     #[must_use]
     pub fn unsettled_bytes(&self) -> usize {
         self.unsettled_bytes
@@ -73,31 +72,31 @@ impl Tail {
         self.cached_bytes
     }
 
-    /// Unsettled entries.
+    /// Returns the number of unflushed entries.
     #[must_use]
     pub fn unsettled(&self) -> usize {
         self.entries.len() - self.cached
     }
 
-    /// Where memory begins: reads from here on need no segment.
+    /// Returns the first offset in memory.
     #[must_use]
     pub fn first_offset(&self) -> Option<Offset> {
         self.entries.front().map(|e| e.entry.base_offset)
     }
 
-    /// The journal file of the oldest unsettled entry: it and later files are needed.
+    /// Returns the journal file of the oldest unflushed entry. It and all later files must be kept.
     #[must_use]
     pub fn needed_file(&self) -> Option<u64> {
         self.entries.get(self.cached).map(|e| e.file_seq)
     }
 
-    /// The oldest entry that is not known to be settled.
+    /// Returns the oldest entry that is not durably flushed.
     #[must_use]
     pub fn first_unsettled(&self) -> Option<Index> {
         self.entries.get(self.cached).map(|e| e.entry.index)
     }
 
-    /// Takes the next entry.
+    /// Appends the next entry.
     pub fn push(&mut self, entry: TailEntry) {
         if let Some(last) = self.entries.back() {
             assert!(entry.entry.index == last.entry.index.next(), "an entry was appended out of order");
@@ -107,7 +106,7 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Counts everything up to `index` as settled.
+    /// Marks entries up to `index` as flushed and therefore cached.
     pub fn release(&mut self, index: Index) -> Moved {
         let mut moved = Moved::default();
         while let Some(entry) = self.entries.get(self.cached).filter(|e| e.entry.index <= index) {
@@ -132,7 +131,7 @@ impl Tail {
         moved
     }
 
-    /// Drops every entry up to `upto` that ends at or before `start`, settled or not.
+    /// Drops every entry up to `upto` that ends at or before `start`, flushed or not.
     pub fn trim(&mut self, start: Offset, upto: Index) -> Moved {
         let mut moved = Moved::default();
         while self.entries.front().is_some_and(|e| e.next_offset <= start && e.entry.index <= upto) {
@@ -153,7 +152,7 @@ impl Tail {
         self.entries.pop_front().map_or(0, |e| e.cost())
     }
 
-    /// Drops every entry after `index`; none of them may be settled.
+    /// Drops every entry after `index`; none may be flushed.
     pub fn truncate(&mut self, index: Index) -> Moved {
         let mut moved = Moved::default();
         while self.entries.back().is_some_and(|e| e.entry.index > index) {
@@ -178,7 +177,7 @@ impl Tail {
         self.entries.get(n).map(|e| e.entry.index)
     }
 
-    /// Entries that end behind `offset`.
+    /// Returns the entries that end after `offset`.
     pub fn from(&self, offset: Offset) -> impl Iterator<Item = &TailEntry> {
         self.entries.range(self.entries.partition_point(|e| e.next_offset <= offset)..)
     }
@@ -189,14 +188,14 @@ impl Tail {
         self.entries.back()
     }
 
-    /// The newest entry was found by a start, which knows of no arrival: it was at the time of its records, if they have one.
+    /// Estimates the arrival time of the newest, just recovered entry from its record timestamps.
     pub fn found_last(&mut self) {
         if let Some(last) = self.entries.back_mut() {
             last.arrived_ms = if last.max_timestamp < 0 { UNKNOWN_MS } else { last.max_timestamp };
         }
     }
 
-    /// No entry has arrived later than now: corrects arrivals that were not known.
+    /// Clamps unknown and future arrival times to `now_ms`.
     pub fn bound_arrivals(&mut self, now_ms: i64) {
         self.entries.iter_mut().for_each(|entry| entry.arrived_ms = now_ms.min(entry.arrived_ms));
     }
@@ -233,7 +232,7 @@ impl Tail {
         })
     }
 
-    /// Whole batches from `from` up to `end`; `None` if memory begins later.
+    /// Reads whole batches in `from..end`; `None` if `from` is not in memory.
     #[must_use]
     pub fn read(&self, from: Offset, end: Offset, bytes_max: usize) -> Option<ReadOut> {
         if self.first_offset().is_none_or(|first| from < first) {
@@ -267,7 +266,7 @@ impl Tail {
             .map(|e| (e.entry.payload.clone(), e.next_offset))
     }
 
-    /// Everything that must hold.
+    /// Asserts the invariants.
     pub fn check(&self) {
         assert!(self.cached <= self.entries.len(), "more cached entries than entries");
         let cost = |entries: &mut dyn Iterator<Item = &TailEntry>| entries.map(TailEntry::cost).sum::<usize>();

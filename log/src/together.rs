@@ -1,11 +1,11 @@
-//! Several futures side by side, each to its end.
+//! Runs futures concurrently to completion.
 
 use std::{
     future::{Future, poll_fn},
     task::Poll,
 };
 
-/// What all of these come to, in order.
+/// Awaits all futures and returns their outputs in order.
 pub(crate) async fn join<F: Future>(all: Vec<F>) -> Vec<F::Output> {
     let mut all: Vec<_> = all.into_iter().map(|one| (Box::pin(one), None)).collect();
     poll_fn(|cx| {

@@ -1,13 +1,8 @@
-//! Files that go: out of their place at once, and off the disk bit by bit.
+//! Rate-limited file deletion, like RocksDB's trash.
 //!
-//! What a file system frees at once it may tell the disk at once (`discard`), and whatever else is to be synced waits meanwhile: 64 MiB that are deleted hold up
-//! all acks of the node for 13 to 19 ms, 256 MiB for 26 to 67, where 4 MiB every 20 ms hold up none for longer than 1.5 (ext4 with `discard`, a virtual disk). So a file that is
-//! to go is renamed into the directory `trash`, and shortened there step by step, each of them synced, until nothing is left of it. While the disk is nearly full nothing
-//! waits between the steps.
+//! Freeing many blocks at once can trigger a large `discard` that stalls syncs. On ext4 with `discard` on a virtual disk, deleting 64 MiB delays all acks by 13 to 19 ms and 256 MiB by 26 to 67 ms, while 4 MiB every 20 ms delays none by more than 1.5 ms. A deleted file is therefore renamed into the `trash` directory and truncated in synced steps. There is no pause between steps while the disk is nearly full.
 //!
-//! A file that somebody still reads stays as it is until he has done: [`Trash::user`]. Nothing is shortened before its old name is gone for good. A crash may leave files
-//! in the trash, and a start goes on with them; where it brought back the old name beside the new one, the new one alone goes. Where the process alone had ended, nobody
-//! may have synced yet that the old names are gone: a start syncs all directories that files come from before it shortens any.
+//! A file is not truncated while a reader holds its `FileGuard`, or before the removal of its old name is durable. Startup resumes files left in the trash. If a crash restored the old name too, only the trash name is removed. After a process crash the renames may be unsynced, so startup syncs all source directories first.
 
 use crate::{error::Result, home::Home};
 use millpond_runtime::{File, Open, Rt, Space, limits::BLOCK_BYTES};
@@ -20,42 +15,42 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Between two steps.
+/// Pause between two truncation steps.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The disk is nearly full when less than one in so many bytes is free...
+/// The disk is nearly full if the free space is below its size divided by this.
 const FREE_ONE_IN: u64 = 10;
-/// ...or less than so many times the reserve.
+/// The disk is also nearly full if the free space is below this multiple of the reserve.
 const FREE_RESERVES: u64 = 4;
 
-/// See the module. One for each journal home.
+/// Queue of files being deleted gradually; one per log directory.
 pub struct Trash<R: Rt> {
     rt: R,
     dir: PathBuf,
-    /// How much of a file goes at a time, in bytes.
+    /// Bytes truncated per step.
     step: u64,
-    /// Names that were given so far.
+    /// Next file name, as a number.
     names: Cell<u64>,
     waiting: RefCell<VecDeque<Taken>>,
     users: Rc<Users>,
 }
 
-/// A file that has left its place.
+/// A file moved to the trash.
 #[derive(Debug)]
 pub struct Taken {
     path: PathBuf,
     user: Weak<User>,
-    /// It was there at the start: its old name may not be gone for good yet.
+    /// Whether it was found at startup, so that its rename may not be durable.
     is_found: bool,
 }
 
 #[derive(Debug, Default)]
 struct Users {
     by_path: RefCell<BTreeMap<PathBuf, Weak<User>>>,
-    /// A file has come, or one is used no longer.
+    /// Signalled when a file is queued or a guard is dropped.
     news: Notify,
 }
 
-/// Somebody who has a file open, or is about to: it stays whole for as long as this lives.
+/// Guard that keeps an open file from being truncated by the trash.
 #[derive(Debug)]
 pub struct User {
     path: PathBuf,
@@ -65,7 +60,7 @@ pub struct User {
 impl Drop for User {
     fn drop(&mut self) {
         let mut by_path = self.of.by_path.borrow_mut();
-        // Another file may bear the name by now, and have users of its own.
+        // A new file may have reused the path and have its own guard.
         if by_path.get(&self.path).is_some_and(|user| user.strong_count() == 0) {
             by_path.remove(&self.path);
         }
@@ -75,12 +70,12 @@ impl Drop for User {
 }
 
 impl<R: Rt> Trash<R> {
-    /// Nothing is in `dir`, which need not be there. Files go `step` bytes at a time, whole blocks.
+    /// Creates an empty trash; `dir` need not exist. `step` is the truncation step in bytes, a multiple of the block size.
     pub fn new(rt: &R, dir: PathBuf, step: u64) -> Self {
         Self { rt: rt.clone(), dir, step, names: Cell::new(0), waiting: RefCell::default(), users: Rc::default() }
     }
 
-    /// The same, where what is in `dir` is to go.
+    /// Opens the trash and queues the files already in `dir`.
     pub async fn open(rt: &R, dir: PathBuf, step: u64) -> Result<Self> {
         let names = match rt.list(&dir).await {
             Ok(names) => names,
@@ -100,7 +95,7 @@ impl<R: Rt> Trash<R> {
         Ok(trash)
     }
 
-    /// The file of this path is about to be opened: it stays whole until whoever has this has let it go.
+    /// Returns a guard that keeps the file at `path` intact. Call before opening the file.
     pub fn user(&self, path: &Path) -> Rc<User> {
         let mut by_path = self.users.by_path.borrow_mut();
         if let Some(user) = by_path.get(path).and_then(Weak::upgrade) {
@@ -111,14 +106,14 @@ impl<R: Rt> Trash<R> {
         user
     }
 
-    /// Takes a file from its place. Once that lasts, for which its directory is synced, [`Trash::forget`] has it shortened; a start does it else.
+    /// Moves a file to the trash. Sync its directory, then call `enqueue`; otherwise the next startup deletes it.
     pub async fn take(&self, path: &Path) -> Result<Option<Taken>> {
         let number = self.names.get();
         self.names.set(number + 1);
         let to = self.dir.join(number.to_string());
         match self.rename(path, &to).await {
             Ok(()) => {}
-            // A name more may need a block more.
+            // The rename may need a new directory block; delete directly instead.
             Err(error) if error.is_disk_full() => return Ok(self.rt.remove(path).await.map(|()| None)?),
             Err(error) => return Err(error.into()),
         }
@@ -128,7 +123,7 @@ impl<R: Rt> Trash<R> {
 
     async fn rename(&self, path: &Path, to: &Path) -> millpond_runtime::Result<()> {
         match self.rt.rename(path, to).await {
-            // Nothing was thrown away so far; or it is the file that is missing.
+            // Either the trash directory does not exist yet, or the file is missing.
             Err(error) if error.is_not_found() => {
                 self.rt.create_dir_all(&self.dir).await?;
                 if let Some(parent) = self.dir.parent() {
@@ -140,13 +135,13 @@ impl<R: Rt> Trash<R> {
         }
     }
 
-    /// What was taken, and will not come back, is to go.
+    /// Queues files for deletion. Their renames must be durable.
     pub fn forget(&self, taken: impl IntoIterator<Item = Taken>) {
         self.waiting.borrow_mut().extend(taken);
         self.users.news.notify_one();
     }
 
-    /// Takes files from a directory and forgets them.
+    /// Moves files of one directory to the trash, syncs the directory and queues them.
     pub async fn take_all(&self, dir: &Path, names: impl IntoIterator<Item = String>) -> Result<()> {
         let mut taken = Vec::new();
         for name in names {
@@ -159,12 +154,12 @@ impl<R: Rt> Trash<R> {
         Ok(())
     }
 
-    /// Files that are to go, as yet.
+    /// Returns the number of queued files.
     pub fn len(&self) -> usize {
         self.waiting.borrow().len()
     }
 
-    /// The next file that nobody uses.
+    /// Takes the next file that has no guard.
     fn next(&self) -> Option<Taken> {
         let mut waiting = self.waiting.borrow_mut();
         let at = waiting.iter().position(|taken| taken.user.strong_count() == 0)?;
@@ -172,13 +167,13 @@ impl<R: Rt> Trash<R> {
     }
 }
 
-/// Brings to an end what is in the trash until the log stops; what is left then is gone on with after the next start.
+/// Deletes queued files until the log stops. The next startup resumes the rest.
 pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     let trash = home.store.handles().trash();
     if trash.len() > 0
         && let Err(error) = trash.sync_origins(&home).await
     {
-        // What is not known to be gone must stay whole.
+        // Do not truncate files whose old names may reappear.
         tracing::warn!(%error, "files that are to go stay until the next start");
         trash.waiting.borrow_mut().retain(|taken| !taken.is_found);
     }
@@ -207,12 +202,12 @@ impl<R: Rt> Trash<R> {
             Err(error) => return Err(error.into()),
         }
         for dir in dirs {
-            // Nothing is shortened any more then, and a node with thousands of groups need not wait for them.
+            // Nothing is truncated after a stop, so do not delay shutdown with thousands of syncs.
             if home.stopping() {
                 break;
             }
             match self.rt.sync_dir(&dir).await {
-                // One that has gone brings nothing back.
+                // A removed directory cannot restore a name.
                 Err(error) if !error.is_not_found() => return Err(error.into()),
                 _ => {}
             }
@@ -220,7 +215,7 @@ impl<R: Rt> Trash<R> {
         Ok(())
     }
 
-    /// Removes only the name if the file has another one, which may be in use: a crash can leave a renamed file with both names. Whether it had one.
+    /// Unlinks `path` and returns true if the file has another name, which may be in use. A crash can leave a renamed file with both names.
     async fn removed_extra_name(&self, path: &Path) -> Result<bool> {
         let is_extra = self.rt.links(path).await? > 1;
         if is_extra {
@@ -229,7 +224,7 @@ impl<R: Rt> Trash<R> {
         Ok(is_extra)
     }
 
-    /// Shortens a file step by step until nothing is left of it.
+    /// Truncates a file in steps, then removes it.
     async fn cut(&self, home: &Home<R>, taken: &Taken) -> Result<()> {
         let path = &taken.path;
         if self.removed_extra_name(path).await? {
@@ -251,7 +246,7 @@ impl<R: Rt> Trash<R> {
         Ok(())
     }
 
-    /// Waits as long as the disk may need for others after so many bytes were given back.
+    /// Pauses in proportion to the freed `bytes`, unless the disk is nearly full.
     async fn rest(&self, home: &Home<R>, bytes: u64) {
         let enough =
             |space: Space| space.free >= (space.total / FREE_ONE_IN).max(home.config().disk_reserve_bytes.saturating_mul(FREE_RESERVES));

@@ -1,4 +1,4 @@
-//! What time brings about in logs with little traffic, on a simulated clock: retention, tombstones, small segments.
+//! Time-driven behaviour of low-traffic logs on a simulated clock: retention, tombstones and small segments.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -74,7 +74,7 @@ fn write(sim: &Sim, log: &Log<SimRt>, rows: &[(&'static str, Option<&'static str
     written.unwrap().unwrap();
 }
 
-/// All that a consumer from the beginning gets, in small pieces, as Kafka's clients read: behind the last record that came.
+/// Reads the whole log in small fetches, continuing after the last record received as Kafka clients do.
 fn read(sim: &Sim, log: &Log<SimRt>) -> Vec<Record> {
     let log = log.clone();
     let read = sim.block_on(NODE, |_| async move {
@@ -117,7 +117,7 @@ fn wall_ms(sim: &Sim) -> i64 {
 }
 
 #[test]
-fn a_trickle_is_as_old_as_its_retention_time_also_after_a_restart() {
+fn low_traffic_log_honours_retention_across_a_restart() {
     let sim = Sim::new(1);
     let mut log = open(&sim);
     create(&sim, &log, GROUP, short(5000));
@@ -140,9 +140,9 @@ fn a_trickle_is_as_old_as_its_retention_time_also_after_a_restart() {
     log.check();
 }
 
-/// A consumer that has asked for the first offset reads on from there, though retention has removed the record meanwhile.
+/// A consumer can read from a log start offset that retention has just passed.
 #[test]
-fn readers_go_on_when_retention_overtakes_them() {
+fn reads_continue_after_retention_passes_their_offset() {
     let sim = Sim::new(7);
     let log = open(&sim);
     create(&sim, &log, GROUP, short(5_000));
@@ -165,14 +165,14 @@ fn readers_go_on_when_retention_overtakes_them() {
     sim.run_for(SECOND * 20).unwrap();
     write(&sim, &log, &[("k", Some("v"))]);
     assert!(matches!(read_at(first.0), Err(LogError::OffsetOutOfRange { .. })));
-    // What was deleted on request is gone at once.
+    // An explicit trim has no grace period.
     write(&sim, &log, &[("k", Some("v"))]);
     let end = log.state(GROUP).unwrap().high_watermark;
     log.trim(GROUP, Offset(end.0 - 1)).unwrap();
     assert!(matches!(read_at(end.0 - 2), Err(LogError::OffsetOutOfRange { .. })));
 }
 
-/// Retention goes by the time that it is given, waits while there is none, and leaves groups alone that another node decides about.
+/// Retention uses the supplied clock, waits while it is untrusted, and skips groups led by another node.
 #[test]
 fn retention_obeys_its_rules() {
     let sim = Sim::new(8);
@@ -201,7 +201,7 @@ fn retention_obeys_its_rules() {
 }
 
 #[test]
-fn a_clock_that_is_ahead_does_not_keep_what_follows() {
+fn future_timestamp_does_not_block_retention() {
     let sim = Sim::new(2);
     let log = open(&sim);
     create(&sim, &log, GROUP, short(5000));
@@ -214,7 +214,7 @@ fn a_clock_that_is_ahead_does_not_keep_what_follows() {
 }
 
 #[test]
-fn what_a_tombstone_deletes_in_a_small_log_is_gone_in_time() {
+fn tombstone_in_a_small_log_takes_effect_in_time() {
     let sim = Sim::new(3);
     let log = open(&sim);
     create(&sim, &log, GROUP, compacted());
@@ -225,7 +225,7 @@ fn what_a_tombstone_deletes_in_a_small_log_is_gone_in_time() {
     assert_eq!(values(&sim, &log), expected, "nothing was written since");
     let log = restart(&sim, log);
     assert_eq!(values(&sim, &log), expected);
-    // The next compaction finds that the time of the tombstone is over.
+    // The next compaction removes the expired tombstone.
     write(&sim, &log, &[("carl", Some("1"))]);
     sim.run_for(3 * SECOND).unwrap();
     assert_eq!(values(&sim, &log).iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(), [4, 5]);
@@ -233,7 +233,7 @@ fn what_a_tombstone_deletes_in_a_small_log_is_gone_in_time() {
 }
 
 #[test]
-fn what_is_deleted_while_the_node_is_down_goes_after_the_start() {
+fn compaction_resumes_after_a_restart() {
     let sim = Sim::new(4);
     let log = open(&sim);
     create(&sim, &log, GROUP, compacted());
@@ -244,7 +244,7 @@ fn what_is_deleted_while_the_node_is_down_goes_after_the_start() {
 }
 
 #[test]
-fn a_tombstone_at_the_end_stays_so_that_readers_get_there() {
+fn final_tombstone_is_kept_so_consumers_reach_the_end() {
     let sim = Sim::new(5);
     let log = open(&sim);
     create(&sim, &log, GROUP, compacted());
@@ -272,10 +272,10 @@ fn small_segments_do_not_pile_up() {
 }
 
 #[test]
-fn compaction_waits_as_long_as_it_is_told_and_no_longer() {
+fn compaction_obeys_min_and_max_lag() {
     let sim = Sim::new(7);
     let log = open(&sim);
-    // Never worth it, but for the time.
+    // The dirty ratio is unreachable, so only the max lag triggers compaction.
     let config =
         GroupConfig { min_dirty_millionths: 1_000_000, min_compaction_lag_ms: 10_000, max_compaction_lag_ms: 20_000, ..compacted() };
     create(&sim, &log, GROUP, config);
@@ -316,7 +316,7 @@ fn a_replica_compacts_what_is_committed_and_nothing_else() {
     log.check();
 }
 
-/// How often tasks of the node run in an hour in which nothing is asked of so many groups.
+/// Counts task polls during one idle hour with `groups` groups.
 fn polls_of_an_idle_hour(groups: u64) -> u64 {
     let sim = Sim::new(8);
     let log = open(&sim);

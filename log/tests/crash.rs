@@ -1,4 +1,4 @@
-//! Crashes at any await, in the simulator: what was acked is there, once, in order, and nothing else is.
+//! Simulated crashes at any await point: acknowledged records survive exactly once and in order, and no spurious ones appear.
 //!
 //! One seed: `SEED=123 cargo test -p millpond-log --test crash -- --nocapture`. Many: `SEEDS=20000`, from `FIRST` on (0).
 
@@ -76,7 +76,7 @@ fn nothing_acked_is_lost() {
     }
 }
 
-/// What a run of many seeds must have met, or it proves little.
+/// Events that a run of many seeds must cover.
 const EXPECTED: [&str; 27] = [
     "acks",
     "closed",
@@ -107,7 +107,7 @@ const EXPECTED: [&str; 27] = [
     "unacked_batches_lost",
 ];
 
-/// What some in a thousand meet.
+/// Events that occur in a few seeds per thousand.
 const RARE: [&str; 1] = ["file_given_up"];
 
 #[test]

@@ -1,4 +1,4 @@
-//! A replica whose segments are damaged: the others of its home go on, nothing of it is read or settled, and it can be made anew.
+//! A replica with damaged segments is neither read nor flushed, does not affect other groups, and can be rebuilt.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -96,7 +96,7 @@ fn home(sim: &Sim) -> Log<SimRt> {
     log
 }
 
-/// Cuts the power, and changes a byte of one of the damaged group's segments; of the last one if it is not sealed.
+/// Cuts the power and flips a bit in the damaged group's first segment, or its last if `active`.
 fn spoil(sim: &Sim, growing: bool, from_end: bool) {
     sim.crash(NODE);
     let mut files = segments(sim, DAMAGED);
@@ -109,7 +109,7 @@ fn spoil(sim: &Sim, growing: bool, from_end: bool) {
     sim.restart(NODE);
 }
 
-/// It is dropped, and made anew under its number, once nothing of it is left.
+/// Drops the damaged replica and recreates it with the same id once its files are deleted.
 fn make_anew(sim: &Sim, log: &Log<SimRt>) {
     let l = log.clone();
     let made = sim.block_on(NODE, |rt| async move {
@@ -148,7 +148,7 @@ fn refuses_the_damaged_one_alone(sim: &Sim, log: &Log<SimRt>) {
 }
 
 #[test]
-fn damage_that_a_start_finds_keeps_no_other_group_from_starting() {
+fn damage_found_at_startup_does_not_affect_other_groups() {
     let sim = Sim::new(1);
     drop(home(&sim));
     spoil(&sim, false, true);
@@ -157,7 +157,7 @@ fn damage_that_a_start_finds_keeps_no_other_group_from_starting() {
     assert!(found.len() == 1 && found[0].0 == DAMAGED && found[0].1.contains(".seg is damaged"), "{found:?}");
     assert!(log.take_damaged().is_empty() && log.damaged(DAMAGED).is_some());
     refuses_the_damaged_one_alone(&sim, &log);
-    // What was not settled stays in the journal, and is found again.
+    // Unflushed entries stay in the journal and are recovered.
     let l = log.clone();
     sim.block_on(NODE, |_| async move { fill(&l, WELL, 300..600).await }).unwrap().unwrap();
     drop(log);
@@ -169,7 +169,7 @@ fn damage_that_a_start_finds_keeps_no_other_group_from_starting() {
 }
 
 #[test]
-fn damage_that_settling_finds_ends_nothing_but_the_settling_of_that_group() {
+fn damage_found_by_a_flush_stops_only_that_group() {
     let sim = Sim::new(2);
     drop(home(&sim));
     spoil(&sim, true, true);
@@ -192,7 +192,7 @@ fn damage_that_settling_finds_ends_nothing_but_the_settling_of_that_group() {
 }
 
 #[test]
-fn damage_that_a_read_finds_is_suspected_until_somebody_has_looked() {
+fn damage_found_by_a_read_is_suspected_until_verified() {
     let sim = Sim::new(3);
     drop(home(&sim));
     spoil(&sim, false, false);

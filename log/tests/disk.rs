@@ -36,7 +36,7 @@ fn config() -> LogConfig {
     LogConfig { disk_reserve_bytes: 1 << 20, ..LogConfig::default() }
 }
 
-/// Appends from `conns` tasks, each waiting for its sync before the next; the statistics and how long it took.
+/// Appends from `conns` closed-loop tasks. Returns the statistics and the elapsed seconds.
 async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (LogStats, f64) {
     let (log, recovered) = Log::open(rt.clone(), dir, config()).await.unwrap();
     assert!(recovered.fresh);
@@ -69,7 +69,7 @@ async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (L
     (stats, took)
 }
 
-/// Opens again and reads everything; records and bytes.
+/// Reopens the log and reads everything. Returns the record and byte counts.
 async fn read_back(rt: RingRt, dir: PathBuf) -> (u64, u64) {
     let (log, recovered) = Log::open(rt, dir, config()).await.unwrap();
     assert!(recovered.torn.is_none(), "{recovered:?}");
@@ -99,7 +99,7 @@ fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(dir: &Path, r
 }
 
 #[test]
-fn what_is_appended_on_a_real_disk_is_read_back_after_a_start() {
+fn appends_on_a_real_disk_survive_a_restart() {
     let (conns, each, len) = (env("CONNS", 16), env("EACH", 50), env("LEN", 16 << 10) as usize);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let home = dir.path().join("core-00");

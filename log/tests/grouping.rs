@@ -1,4 +1,4 @@
-//! What many producers get from one journal: writes that are grouped, and room in order of arrival.
+//! Group commit and FIFO backpressure with many producers on one journal.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -61,7 +61,7 @@ fn load(seed: u64, records: usize) -> LogStats {
     Sim::new(seed).block_on(NODE, run).unwrap()
 }
 
-/// Batches of 1 MB are written several at a time, with one sync for all of them, and notes about flushed segments go with them.
+/// Several 1 MB batches share one commit, along with the control frames of segment flushes.
 #[test]
 fn large_batches_share_syncs_as_small_ones_do() {
     for records in [1, 1_000] {
@@ -71,9 +71,9 @@ fn large_batches_share_syncs_as_small_ones_do() {
     }
 }
 
-/// Producers that are acknowledged before the sync append as fast as there is room. Each gets its turn, and none is refused while the log makes progress.
+/// Producers that do not wait for syncs share capacity fairly, and none is rejected while the log makes progress.
 #[test]
-fn producers_that_wait_for_room_take_turns() {
+fn producers_waiting_for_capacity_are_served_fairly() {
     let run = |rt: SimRt| async move {
         let config = LogConfig {
             journal_file_bytes: 1 << 20,

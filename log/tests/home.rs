@@ -1,4 +1,4 @@
-//! One journal home in the simulator, case by case: what `crash.rs` meets by chance is shown here on purpose.
+//! Targeted simulator tests of one log directory, for cases that `crash.rs` reaches only at random.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -39,7 +39,7 @@ fn batch(value: &[u8]) -> BytesMut {
     builder.build(None).unwrap()
 }
 
-/// Batches were appended with the largest timestamp that their producers wrote, and some leave it at -1.
+/// Earlier versions stored the producer's max timestamp, which some clients leave at -1.
 #[test]
 fn the_largest_timestamp_of_older_batches_is_computed() {
     const NOW: i64 = 1_700_000_000_000;
@@ -68,12 +68,12 @@ fn the_largest_timestamp_of_older_batches_is_computed() {
     power_cut(&sim);
     let (log, _) = open(&sim, config()).unwrap();
     assert_eq!(find(&log), expected);
-    // Retention looks every second.
+    // Retention runs every second.
     sim.run_for(Duration::from_secs(3)).unwrap();
     assert_eq!(log.state(GROUP).unwrap().start_offset, Offset(0));
 }
 
-/// A lookup by time reads nothing of records that have none.
+/// A timestamp lookup does not read records without timestamps.
 #[test]
 fn records_without_a_timestamp_cost_lookups_nothing() {
     let sim = Sim::new(6);
@@ -119,7 +119,7 @@ fn power_cut(sim: &Sim) {
     sim.restart(NODE);
 }
 
-/// A home with one group and `n` records, each synced.
+/// Returns a log with one group and `n` synced records.
 fn home_with(sim: &Sim, n: usize) -> Log<SimRt> {
     let (log, recovered) = open(sim, config()).unwrap();
     assert!(recovered.fresh);
@@ -154,7 +154,7 @@ fn a_first_start_an_empty_start_and_a_clean_start() {
 }
 
 #[test]
-fn damage_in_the_last_flush_of_a_quiet_journal_is_refused_since_it_was_marked() {
+fn corruption_before_a_sync_marker_is_reported() {
     let sim = Sim::new(2);
     let log = home_with(&sim, 5);
     sim.run_for(Duration::from_millis(100)).unwrap();
@@ -177,7 +177,7 @@ fn damage_in_the_last_flush_of_a_quiet_journal_is_refused_since_it_was_marked() 
     assert_eq!(disk.read_stable(&file, at, 1).unwrap()[0], b'r' ^ 1, "nothing was repaired or cut");
 }
 
-/// A journal whose last flush was acked and has neither a mark nor a successor; the file, and where the flush lies in it.
+/// Crashes right after an ack, before any sync marker. Returns the file and byte range of the last commit.
 fn home_that_dies_at_its_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std::ops::Range<u64>) {
     let log = home_with(sim, 3);
     let value = vec![b'v'; value_len];
@@ -194,7 +194,7 @@ fn home_that_dies_at_its_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std:
 }
 
 #[test]
-fn a_flipped_bit_in_the_last_acked_flush_is_reported_with_its_place() {
+fn bit_flip_in_the_last_acked_commit_is_reported_with_its_position() {
     for value_len in [1, 6000] {
         let (mut reported, mut harmless) = (0, 0);
         for step in 0.. {
@@ -212,7 +212,7 @@ fn a_flipped_bit_in_the_last_acked_flush_is_reported_with_its_place() {
                     assert!(position <= at && at < position + len && len == 512, "{position}+{len} is not where byte {at} is: {what}");
                     reported += 1;
                 }
-                // A bit of a stamp: the sector's crc says that nothing else is wrong.
+                // The flip hit a stamp; the sector's CRC is still valid.
                 Ok((log, recovered)) => {
                     assert!(at % 512 >= 508 && recovered.torn.is_none(), "byte {at}: {recovered:?}");
                     assert_eq!(log.state(GROUP).unwrap().high_watermark, Offset(4));
@@ -226,7 +226,7 @@ fn a_flipped_bit_in_the_last_acked_flush_is_reported_with_its_place() {
 }
 
 #[test]
-fn a_flush_that_was_torn_before_its_ack_is_cut_and_everything_before_it_is_there() {
+fn torn_commit_is_discarded_and_earlier_ones_survive() {
     let (mut torn, mut lost, mut kept) = (0, 0, 0);
     for seed in 0..300 {
         let sim = Sim::new(seed);
@@ -249,7 +249,7 @@ fn a_flush_that_was_torn_before_its_ack_is_cut_and_everything_before_it_is_there
 }
 
 #[test]
-fn a_journal_that_was_taken_away_is_not_a_first_start() {
+fn missing_journal_is_not_a_first_start() {
     let sim = Sim::new(3);
     let log = home_with(&sim, 2000);
     assert!(log.stats().settles > 0, "the group has segments");
@@ -266,7 +266,7 @@ fn a_journal_that_was_taken_away_is_not_a_first_start() {
 fn a_missing_file_between_others_is_named() {
     let sim = Sim::new(4);
     let log = home_with(&sim, 1000);
-    // Files come as they fill, and go once what they hold is settled.
+    // Files are added as they fill and retired once flushed.
     let more = (0..3000).take_while(|_| journal_files(&sim).len() < 3);
     for n in more {
         let l = log.clone();
@@ -282,7 +282,7 @@ fn a_missing_file_between_others_is_named() {
 }
 
 #[test]
-fn a_home_of_another_node_is_refused() {
+fn log_dir_of_another_node_is_rejected() {
     let sim = Sim::new(5);
     drop(home_with(&sim, 1));
     power_cut(&sim);
@@ -293,7 +293,7 @@ fn a_home_of_another_node_is_refused() {
 }
 
 #[test]
-fn a_home_may_be_opened_by_another_core() {
+fn log_dir_may_be_opened_by_another_core() {
     let sim = Sim::new(6);
     drop(home_with(&sim, 10));
     power_cut(&sim);
@@ -309,7 +309,7 @@ fn a_home_may_be_opened_by_another_core() {
 }
 
 #[test]
-fn a_failed_sync_stops_the_node_and_nobody_is_told_of_success() {
+fn failed_sync_halts_the_node_without_acknowledging() {
     let sim = Sim::new(7);
     let log = home_with(&sim, 3);
     sim.node(NODE).disk().inject(".jnl", DiskFault::SyncError);
@@ -355,7 +355,7 @@ fn a_full_disk_refuses_appends_serves_reads_and_recovers() {
 }
 
 #[test]
-fn appends_beside_each_other_share_a_sync() {
+fn concurrent_appends_share_a_sync() {
     let sim = Sim::new(9);
     let log = home_with(&sim, 0);
     let before = log.stats().syncs;
@@ -376,14 +376,14 @@ fn appends_beside_each_other_share_a_sync() {
 }
 
 #[test]
-fn dropped_waiters_leave_nothing_and_the_rest_wake() {
+fn dropped_waiter_does_not_affect_others() {
     let sim = Sim::new(10);
     let log = home_with(&sim, 0);
     let ok = sim.block_on(NODE, |rt| async move {
         let first = batch(b"a");
         let header = millpond_batch::check(&first).unwrap();
         let Ok(Appended::New { lsn, .. }) = log.append(GROUP, first, &header, 1_700_000_000_000) else { return false };
-        // Gone before it is answered, as a client that hangs up.
+        // Drop the waiter early, as a client disconnect would.
         let _ = futures_lite::future::poll_once(log.synced(lsn)).await;
         rt.yield_now().await;
         log.synced(lsn).await.is_ok()
@@ -392,7 +392,7 @@ fn dropped_waiters_leave_nothing_and_the_rest_wake() {
 }
 
 #[test]
-fn what_a_killed_process_left_unsynced_is_on_stable_media_before_it_is_served() {
+fn unsynced_data_of_a_killed_process_is_synced_before_it_is_served() {
     let sim = Sim::new(11);
     let log = home_with(&sim, 1);
     sim.run_for(Duration::from_millis(100)).unwrap();
@@ -411,10 +411,9 @@ fn what_a_killed_process_left_unsynced_is_on_stable_media_before_it_is_served() 
     assert!(stable.windows(12).any(|w| w == b"never synced"), "a power cut now would take back what a reader may have seen");
 }
 
-/// After a sync that failed, a name may be as it should on the one hand and come back with the next power cut on the other: by then its file may have had
-/// other uses, and files that came after it may be gone.
+/// After a failed directory sync, the next power loss may undo a visible rename. By then the file may have been reused and later files retired.
 #[test]
-fn a_retired_file_whose_old_name_comes_back_is_known_for_what_it_is() {
+fn stale_name_of_a_retired_file_is_recognized() {
     let mut came_back = 0;
     for seed in 0..40 {
         let sim = Sim::new(seed);
@@ -483,7 +482,7 @@ fn spare_file_with_two_names_is_used_once() {
     assert!(had_two_names > 3, "{had_two_names} files had two names");
 }
 
-/// A home whose group has many sealed segments that are worth compacting, in the middle of that.
+/// Returns a log in the middle of compacting many sealed segments.
 fn home_in_compaction(sim: &Sim) -> Log<SimRt> {
     let config = LogConfig { settle_bytes: 4 << 10, maintain_every: Duration::from_secs(3600), ..config() };
     let (log, _) = open(sim, config.clone()).unwrap();
@@ -528,7 +527,7 @@ fn trash(sim: &Sim) -> Vec<u64> {
     sim.node(NODE).disk().files().into_iter().filter(|(path, _)| path.starts_with(&dir)).map(|(_, len)| len).collect()
 }
 
-/// A home whose group has settled some 60 KiB into one segment.
+/// Returns a log whose group has flushed about 60 KiB to one segment.
 fn home_with_a_segment(sim: &Sim) -> Log<SimRt> {
     let (log, _) = open(sim, config_of_trash()).unwrap();
     let l = log.clone();
@@ -545,7 +544,7 @@ fn home_with_a_segment(sim: &Sim) -> Log<SimRt> {
 }
 
 fn config_of_trash() -> LogConfig {
-    // No journal file comes to the trash.
+    // Sized so that no journal file goes to the trash.
     LogConfig { trash_step_bytes: 8 << 10, compression_level: 0, journal_file_bytes: 2 << 20, settle_bytes: 8 << 10, ..config() }
 }
 
@@ -556,7 +555,7 @@ fn drop_it(sim: &Sim, log: &Log<SimRt>) {
 }
 
 #[test]
-fn a_segment_that_goes_leaves_its_place_at_once_and_the_disk_step_by_step() {
+fn deleted_segment_is_moved_at_once_and_truncated_in_steps() {
     let sim = Sim::new(14);
     let log = home_with_a_segment(&sim);
     let whole = sim.node(NODE).disk().files().into_iter().find(|(path, _)| path.extension().is_some_and(|e| e == "seg")).unwrap().1;
@@ -574,7 +573,7 @@ fn a_segment_that_goes_leaves_its_place_at_once_and_the_disk_step_by_step() {
 }
 
 #[test]
-fn a_segment_that_is_read_stays_whole_when_it_goes() {
+fn deleted_segment_stays_intact_while_it_is_read() {
     let sim = Sim::new(15);
     let log = home_with_a_segment(&sim);
     let l = log.clone();
@@ -593,7 +592,7 @@ fn a_segment_that_is_read_stays_whole_when_it_goes() {
 }
 
 #[test]
-fn what_is_in_the_trash_when_the_power_goes_is_gone_on_with() {
+fn trash_deletion_resumes_after_a_power_loss() {
     let sim = Sim::new(16);
     let log = home_with_a_segment(&sim);
     let l = log.clone();
@@ -608,7 +607,7 @@ fn what_is_in_the_trash_when_the_power_goes_is_gone_on_with() {
 }
 
 #[test]
-fn appends_and_a_trim_go_on_in_the_middle_of_a_compaction() {
+fn appends_and_trims_continue_during_compaction() {
     let sim = Sim::new(13);
     let log = home_in_compaction(&sim);
     let settles = log.stats().settles;
@@ -634,10 +633,9 @@ fn appends_and_a_trim_go_on_in_the_middle_of_a_compaction() {
     assert_eq!(log.state(GROUP).map(|s| (s.start_offset, s.high_watermark)), Some((Offset(100), Offset(700))));
 }
 
-/// A process that ends leaves names as they are, and nobody has synced that a file has left its place: a power cut brings its old name back, with what is left
-/// of it. So a start sees to that first. Found by the simulator of clusters (seed 201791).
+/// A killed process may leave a rename into the trash unsynced. A power loss would then restore the old name of a truncated file, so startup syncs first. Regression from the cluster simulator (seed 201791).
 #[test]
-fn what_a_killed_process_has_left_in_the_trash_is_whole_if_its_name_comes_back() {
+fn trashed_file_of_a_killed_process_is_intact_if_its_name_reappears() {
     for seed in 0..40 {
         let sim = Sim::new(seed);
         let log = home_with_a_segment(&sim);

@@ -1,5 +1,4 @@
-//! A replica's log in the simulator: entries come, go and are committed, the power goes at any await, and what a start finds is what the journal
-//! held at one moment, not before the last one that was synced.
+//! Simulates a replica's log with appends, truncations, commits and a power loss at any await point. Recovery must yield a state that the journal once held, no older than the last synced one.
 //!
 //! One seed: `SEED=123 cargo test -p millpond-log --test replica -- --nocapture`. Many: `SEEDS=20000`.
 
@@ -24,10 +23,10 @@ use std::{
 
 const NODE: NodeId = NodeId(1);
 const GROUP: GroupId = GroupId(9);
-/// Beside it, so that files roll and are used again.
+/// A second group whose traffic rolls and recycles journal files.
 const OTHER: GroupId = GroupId(10);
 
-/// What the log should hold after some note.
+/// Expected state of the log after a journal frame.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     entries: Vec<Entry>,
@@ -51,7 +50,7 @@ fn next_offset(entry: &Entry) -> Offset {
     }
 }
 
-/// All that the journal may hold, in order, and how far it must.
+/// All states that the journal may hold, in order, and the last synced LSN.
 #[derive(Default)]
 struct Book {
     states: RefCell<Vec<(Lsn, Model)>>,
@@ -102,7 +101,7 @@ fn entry(model: &Model, index: u64, term: u64, kind: EntryKind, fill: usize) -> 
             for _ in 0..=fill % 3 {
                 builder.append(1_700_000_000_000 + index as i64, Some(b"k"), Some(&vec![fill as u8; fill]), &headers);
             }
-            // A producer whose sequence says where in the log its batch lies.
+            // The producer's sequence equals the batch's offset.
             let producer = Producer { id: 1, epoch: 0, base_sequence: i32::try_from(base_offset.0).unwrap() };
             let mut bytes = builder.build(Some(producer)).unwrap();
             millpond_batch::stamp(&mut bytes, base_offset.0, term as i32);
@@ -112,7 +111,7 @@ fn entry(model: &Model, index: u64, term: u64, kind: EntryKind, fill: usize) -> 
     Entry { index: Index(index), term: Term(term), kind, base_offset, payload }
 }
 
-/// What Raft would do, until the power goes.
+/// Drives the log as Raft would, until a crash or the last step.
 async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<(), LogError> {
     for _ in 0..steps {
         log.wait_room().await;
@@ -126,7 +125,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<
                 tell(log.append_entry(GROUP, new, 0), |lsn| book.put(lsn, model))?;
             }
             5 => {
-                // Another leader has other entries, in a term of its own.
+                // A new leader replaces uncommitted entries in a higher term.
                 let committed = book.committed.get().max(model.hard.commit.0);
                 if model.last() > committed {
                     let hard = HardState { term: Term(model.hard.term.0 + 1), vote: 0, ..model.hard };
@@ -143,7 +142,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<
                     model.entries.push(new.clone());
                     let before = log.synced_lsn();
                     match log.append_entry(GROUP, new, 0) {
-                        // What went is a note of its own, and the power may go between the two.
+                        // The truncation is a separate frame, and a crash may fall between the two.
                         Ok(lsn) => {
                             book.put(Lsn(lsn.0 - 1), gone);
                             book.put(lsn, model);
@@ -177,7 +176,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<
             }
             8 => {
                 let to = book.committed.get() + rt.rand() % (model.last() - book.committed.get() + 1);
-                // A quorum has it: so it is synced here too, in this test.
+                // This test commits only entries that are synced locally.
                 log.synced(book.last()).await?;
                 book.synced.set(log.synced_lsn());
                 book.committed.set(to);
@@ -202,7 +201,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<
     Ok(())
 }
 
-/// A log that is full takes the entry later.
+/// Calls `then` if the write was accepted; ignores a full log.
 fn tell(put: Result<Lsn, LogError>, then: impl FnOnce(Lsn)) -> Result<(), LogError> {
     match put {
         Ok(lsn) => then(lsn),
@@ -212,7 +211,7 @@ fn tell(put: Result<Lsn, LogError>, then: impl FnOnce(Lsn)) -> Result<(), LogErr
     Ok(())
 }
 
-/// What the log says of itself is what the model says.
+/// Asserts that the log's state matches the model.
 fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
     assert_eq!((found.hard, &found.members, found.last_index.0), (model.hard, &model.members, model.last()));
     assert_eq!(found.last_term, model.entries.last().map_or(Term(0), |e| e.term));
@@ -220,9 +219,9 @@ fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
         assert_eq!(log.term_of(GROUP, entry.index), Some(entry.term), "entry {}", entry.index);
     }
     assert_eq!(log.state(GROUP).unwrap().end_offset, model.end());
-    // The producer's last batches are known, and nothing that is gone is.
+    // The producer's last batches are detected as duplicates, and truncated ones are not.
     let batches = model.entries.iter().filter(|e| e.kind == EntryKind::Batch).map(|e| Header::parse(&e.payload).unwrap());
-    // In a row without gaps, since it was last alone in the log.
+    // Use its last contiguous run: batches of other producers leave gaps in its sequence.
     let mut batches: Vec<Header> = batches.filter(|header| header.producer_id == 1).collect();
     let follows = |pair: &[Header]| pair[0].base_offset + pair[0].record_span() == pair[1].base_offset;
     let gap = batches.windows(2).rposition(|pair| !follows(pair)).map_or(0, |at| at + 1);
@@ -266,7 +265,7 @@ async fn read_by_index(log: &Log<SimRt>, upto: u64, bytes_max: usize) -> Vec<Ent
     all
 }
 
-/// Where terms end, and which ones committed records are of, is what the entries say.
+/// Checks term end offsets and the terms of committed records against the model.
 async fn check_ends(log: &Log<SimRt>, model: &Model, committed: u64) {
     let end = committed.checked_sub(1).map_or(Offset(0), |last| next_offset(&model.entries[last as usize]));
     let last = model.entries.last().map_or(0, |entry| entry.term.0);
@@ -287,7 +286,7 @@ async fn check_ends(log: &Log<SimRt>, model: &Model, committed: u64) {
     assert_eq!(log.term_at(GROUP, end).await.unwrap(), None);
 }
 
-/// Which of the states that the journal may hold a start has found.
+/// Returns the position in the history of the recovered state.
 fn find(book: &Book, log: &Log<SimRt>) -> usize {
     let found = log.replica(GROUP).expect("the group was synced");
     let states = book.states.borrow();
@@ -307,7 +306,7 @@ fn create(log: &Log<SimRt>, kept: GroupConfig, members: Bytes, first: Model) -> 
     (log.create_replica(GROUP, kept, members).unwrap(), first)
 }
 
-/// A group that has been alone, for some entries.
+/// Creates an unreplicated group, appends some entries and converts it to a replica.
 fn grow_alone(sim: &Sim, log: &Log<SimRt>, kept: GroupConfig, mut model: Model, book: &Book) -> (Lsn, Model) {
     log.create_group(GROUP, kept).unwrap();
     for index in 1..=sim.below(30) {
@@ -350,7 +349,7 @@ fn run(seed: u64) -> (u64, u64, u64) {
         let found = log.replica(GROUP).unwrap();
         assert!(found.committed >= model.hard.commit && found.committed.0 <= book.committed.get(), "{found:?}, {:?}", book.committed);
         check(&log, &model, &found);
-        // A leader tells it how far all is committed, and then everything can be read.
+        // Apply the leader's commit index, which makes all committed entries readable.
         assert!(book.committed.get() <= model.last(), "committed entries are gone");
         log.commit(GROUP, Index(book.committed.get()));
         let batches =
@@ -386,9 +385,9 @@ fn run(seed: u64) -> (u64, u64, u64) {
     (book.truncated.get(), book.settled.get(), book.committed.get())
 }
 
-/// Five entries without a quorum, and then ten times what the journal holds in another group.
+/// Five entries stay uncommitted while another group writes ten times the journal's capacity.
 #[test]
-fn what_cannot_be_settled_does_not_hold_the_journal() {
+fn uncommitted_entries_do_not_pin_the_journal() {
     let sim = Sim::new(3);
     let config = LogConfig { journal_files_max: 4, tail_bytes_max: 1 << 20, ..config(&sim) };
     let (home, bytes) = (PathBuf::from("/data/core-00"), 10 * config.journal_file_bytes * config.journal_files_max as u64);
@@ -433,7 +432,7 @@ fn what_cannot_be_settled_does_not_hold_the_journal() {
 }
 
 #[test]
-fn what_a_start_finds_is_what_was_synced() {
+fn recovery_restores_all_synced_state() {
     let env = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let (first, seeds) = env("SEED").map_or((0, env("SEEDS").unwrap_or(300)), |seed| (seed, 1));
     let (mut truncated, mut settled, mut committed) = (0, 0, 0);

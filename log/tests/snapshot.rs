@@ -1,5 +1,4 @@
-//! Snapshots in the simulator: one node takes them while it trims and compacts, another installs them, and its power goes at any await. What a start
-//! finds is the old replica or the new one, never less than what was said to last, and readers see nothing else meanwhile.
+//! Simulates snapshots: one node takes them while trimming and compacting, and another installs them with a power loss at any await point. Recovery yields the old replica or the new one, a synced install is never lost, and readers see no intermediate state.
 //!
 //! One seed: `SEED=123 cargo test -p millpond-log --test snapshot -- --nocapture`. Many: `SEEDS=20000`.
 
@@ -26,7 +25,7 @@ use std::{
 const SOURCE: NodeId = NodeId(1);
 const TARGET: NodeId = NodeId(2);
 const GROUP: GroupId = GroupId(9);
-/// Beside it on the target, so that files roll and are used again.
+/// A second group on the target whose traffic rolls and recycles journal files.
 const OTHER: GroupId = GroupId(10);
 const HOME: &str = "/data/core-00";
 
@@ -49,7 +48,7 @@ fn config(sim: &Sim) -> LogConfig {
     }
 }
 
-/// The log that all replicas agree on, as far as it was made.
+/// The agreed log of all replicas so far.
 #[derive(Default)]
 struct Truth {
     entries: Vec<Entry>,
@@ -87,7 +86,7 @@ fn entry(index: u64, base_offset: Offset, term: u64, kind: EntryKind, fill: usiz
                 let key = [(index % 7) as u8, n as u8];
                 builder.append(1_700_000_000_000 + index as i64, Some(&key), Some(&vec![fill as u8; fill]), &headers);
             }
-            // A producer whose sequence says where in the log its batch lies.
+            // The producer's sequence equals the batch's offset.
             let producer = Producer { id: 1, epoch: 0, base_sequence: i32::try_from(base_offset.0).unwrap() };
             let mut bytes = builder.build(Some(producer)).unwrap();
             millpond_batch::stamp(&mut bytes, base_offset.0, term as i32);
@@ -108,7 +107,7 @@ async fn read(log: &Log<SimRt>, end: Offset) -> BTreeMap<u64, Bytes> {
     all
 }
 
-/// Puts an entry as soon as there is room.
+/// Appends an entry, waiting for capacity.
 async fn put(rt: &SimRt, log: &Log<SimRt>, entry: Entry) -> Result<(), LogError> {
     loop {
         log.wait_room().await;
@@ -130,7 +129,7 @@ async fn last(rt: &SimRt, log: &Log<SimRt>, hard: HardState) -> Result<(), LogEr
     }
 }
 
-/// What is sent, and what readers saw where it was taken.
+/// A transferred snapshot, with the batches that were readable on the source.
 struct Sent {
     manifest: Manifest,
     /// All entries up to its last.
@@ -141,7 +140,7 @@ struct Sent {
     compacts: bool,
 }
 
-/// The source goes on: entries come and are committed, the oldest go, and a snapshot is taken and read while yet more go.
+/// Appends, commits and trims on the source, then takes a snapshot and reads it during further trims.
 async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usize) -> Sent {
     let term = 1 + rt.rand() % 3 + truth.borrow().entries.last().map_or(0, |e| e.term.0);
     let settled = log.replica(GROUP).unwrap();
@@ -149,7 +148,7 @@ async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usi
     for _ in 0..10 + rt.rand() % 100 {
         let kind = if rt.rand().is_multiple_of(5) { EntryKind::Raft } else { EntryKind::Batch };
         if !log.room() {
-            // Nothing else would make any.
+            // Only committing can free capacity.
             log.commit(GROUP, log.replica(GROUP).unwrap().last_index);
         }
         let new = truth.borrow_mut().grow(term, kind, rt.rand() as usize % 3_000);
@@ -162,7 +161,7 @@ async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usi
     let committed = Index(truth.borrow().entries.len() as u64);
     log.commit(GROUP, committed);
     log.set_members(GROUP, Members { index: committed, bytes: Bytes::from(format!("members of {committed}")) }).unwrap();
-    // Others are on their way, and may never be committed.
+    // Add entries that are never committed.
     let end = truth.borrow().end();
     let mut at = end;
     for n in 1..=rt.rand() % 6 {
@@ -185,7 +184,7 @@ async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usi
     let Snapshot { manifest, .. } = &snapshot;
     assert_eq!((manifest.index, manifest.term, manifest.next_offset), (committed, Term(term), end));
     let seen = read(&log, end).await;
-    // Whatever goes from here on is held.
+    // The snapshot keeps segments readable even if they are trimmed now.
     if rt.rand().is_multiple_of(2) {
         let _ = log.trim(GROUP, end);
     }
@@ -202,7 +201,7 @@ async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usi
         assert_eq!(bytes.len() as u64, file.bytes);
         files.push(bytes);
     }
-    // What was not committed goes again, as if another leader had not had it.
+    // Replace the uncommitted entries, as a new leader would.
     let next = truth.borrow_mut().grow(term + 1, EntryKind::Raft, 0);
     last(&rt, &log, HardState { term: Term(term + 1), vote: 1, commit: committed }).await.unwrap();
     put(&rt, &log, next).await.unwrap();
@@ -212,14 +211,14 @@ async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usi
     Sent { manifest, entries, files, seen, compacts: log.config(GROUP).unwrap().compact }
 }
 
-/// What the target must be.
+/// Expected state of the target.
 #[derive(Default)]
 struct Book {
-    /// What it has before the snapshot: entries, of which some are others than those of the truth, and its hard state.
+    /// Entries and hard state before the snapshot. Some entries diverge from the reference log.
     old: RefCell<(Vec<Entry>, HardState)>,
-    /// The snapshot was said to last.
+    /// Whether the install was reported as synced.
     installed: Cell<bool>,
-    /// How far readers saw, at the most, in this life.
+    /// Highest high watermark seen in this incarnation.
     seen: Cell<Offset>,
     installs: Cell<u64>,
     found_old: Cell<u64>,
@@ -237,7 +236,7 @@ async fn receive(log: &Log<SimRt>, sent: &Sent, piece: usize) -> Result<Received
     receiving.finish().await
 }
 
-/// One life of the target: it looks what it has, and installs the snapshot if it has not.
+/// Runs one incarnation of the target: checks the recovered state and installs the snapshot if needed.
 async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth: Rc<RefCell<Truth>>, piece: usize) -> Result<(), LogError> {
     let m = &sent.manifest;
     let found = log.replica(GROUP).expect("the group was synced");
@@ -270,7 +269,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
         let kept = if hard.term >= m.term { (hard.term, hard.vote) } else { (m.term, 0) };
         assert_eq!((now.hard.term, now.hard.vote, now.hard.commit), (kept.0, kept.1, m.index), "it forgets a promise");
         if rt.rand().is_multiple_of(4) {
-            // Another note behind it.
+            // Add another control frame after the install.
             let _ = log.set_members(GROUP, Members { index: m.index, bytes: Bytes::from_static(b"mine") });
         }
         log.synced(lsn).await?;
@@ -279,7 +278,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
         assert_eq!(log.state(GROUP).unwrap().high_watermark, m.next_offset, "all of it can be read once it lasts");
     }
     check_new(&log, &sent).await;
-    // It goes on from there, as the leader's entries come.
+    // Continue replicating the leader's entries.
     let more: Vec<Entry> = truth.borrow().entries.iter().filter(|e| e.index > log.replica(GROUP).unwrap().last_index).cloned().collect();
     for entry in more {
         let hard = HardState { term: entry.term.max(log.replica(GROUP).unwrap().hard.term), vote: 0, ..log.replica(GROUP).unwrap().hard };
@@ -298,7 +297,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
     Ok(())
 }
 
-/// Each group has one directory, its own, once a start has tidied up.
+/// Asserts that startup leaves at most one directory per group.
 async fn check_names(rt: &SimRt) {
     let names = rt.list(Path::new(HOME).join("groups").as_path()).await.unwrap();
     for group in [GROUP, OTHER] {
@@ -307,7 +306,7 @@ async fn check_names(rt: &SimRt) {
     }
 }
 
-/// Looks all the time: what readers see never goes back, and is what the source had.
+/// Continuously checks that the high watermark never decreases and that reads match the source.
 fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, book: &Rc<Book>) {
     book.seen.set(log.state(GROUP).unwrap().high_watermark);
     let told = Rc::clone(book);
@@ -348,7 +347,7 @@ fn check_old(log: &Log<SimRt>, book: &Book) {
     let found = log.replica(GROUP).unwrap();
     assert_eq!((found.hard, found.last_index.0), (hard, entries.len() as u64));
     for entry in &entries {
-        // Of what is trimmed nothing is known.
+        // Terms of trimmed entries may be unknown.
         let known = log.term_of(GROUP, entry.index);
         assert!(known == Some(entry.term) || (known.is_none() && entry.index <= found.committed), "entry {}: {known:?}", entry.index);
     }
@@ -356,7 +355,7 @@ fn check_old(log: &Log<SimRt>, book: &Book) {
     transactions::check(log, GROUP, &entries);
 }
 
-/// It has what the source had.
+/// Asserts that the target matches the source.
 async fn check_new(log: &Log<SimRt>, sent: &Sent) {
     let m = &sent.manifest;
     let found = log.replica(GROUP).unwrap();
@@ -375,14 +374,14 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
         .map(|(o, b)| (*o, b.clone()))
         .collect();
     if sent.compacts {
-        // Readers there may see from memory what its segments do not hold any more.
+        // The source may serve records from memory that its segments no longer hold.
         assert_eq!(newest(&ours), newest(&theirs), "the newest record of a key is another");
         return;
     }
     assert!(ours == theirs, "readers see other batches than where the snapshot was taken");
     if found.last_index == m.index {
         let mut next = None;
-        // As far as the producer was alone in the log.
+        // Check the producer's last contiguous run of batches.
         for batch in theirs.values().rev().map(|batch| Header::parse(batch).unwrap()).filter(|batch| batch.producer_id == 1).take(5) {
             if next.is_some_and(|next: u64| batch.next_offset() != next) {
                 break;
@@ -398,7 +397,7 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
     }
 }
 
-/// Where the newest record of each key lies.
+/// Returns the offset of each key's newest record.
 fn newest(batches: &BTreeMap<u64, Bytes>) -> BTreeMap<Bytes, i64> {
     let mut newest = BTreeMap::new();
     for batch in batches.values() {
@@ -424,7 +423,7 @@ async fn flood(rt: &SimRt, log: &Log<SimRt>) {
     }
 }
 
-/// The target begins with a part of the log, and with entries that nobody else has.
+/// Gives the target a prefix of the log and some divergent entries.
 async fn prepare(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, book: Rc<Book>) {
     let found = log.replica(GROUP).unwrap();
     let have = found.last_index.0 as usize;
@@ -444,7 +443,7 @@ async fn prepare(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, book: Rc
     if rt.rand().is_multiple_of(4) {
         let _ = log.trim(GROUP, Offset(start.start_offset.0 + rt.rand() % (start.end_offset.0 - start.start_offset.0 + 1)));
     }
-    // A leader of a term that came to nothing.
+    // Entries from a leader that never committed them.
     let mut at = start.end_offset;
     if rt.rand().is_multiple_of(2) {
         for n in 1..=rt.rand() % 8 {
@@ -476,10 +475,10 @@ fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
     log
 }
 
-/// Snapshots installed, starts that found the old replica, files sent.
+/// Runs one seed. Returns the counts of installs, recoveries of the old replica and files sent.
 fn run(seed: u64) -> (u64, u64, u64) {
     let sim = Sim::new(SimConfig { seed, faults: FaultPlan::survivable() });
-    // Both have entries that are not committed when their logs are to take more: that needs room to carry them.
+    // Both nodes need extra journal files to rewrite their uncommitted entries.
     let with_room = |own: LogConfig, files: usize| LogConfig { journal_files_max: own.journal_files_max.max(files), ..own };
     let configs = (with_room(config(&sim), 8), with_room(config(&sim), 5));
     let kept = GroupConfig {
@@ -535,7 +534,7 @@ fn run(seed: u64) -> (u64, u64, u64) {
 }
 
 #[test]
-fn a_start_finds_the_old_replica_or_the_new_one() {
+fn recovery_yields_the_old_replica_or_the_new_one() {
     let env = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let (first, seeds) = env("SEED").map_or((0, env("SEEDS").unwrap_or(200)), |seed| (seed, 1));
     let (mut installs, mut old, mut files) = (0, 0, 0);
@@ -547,9 +546,9 @@ fn a_start_finds_the_old_replica_or_the_new_one() {
     assert!(seeds < 100 || (installs > seeds && old > installs && files > 3 * seeds), "{installs}, {old}, {files}");
 }
 
-/// All is trimmed, and an entry without records is committed before that is synced: it is settled as any other, and is not forgotten.
+/// A Raft entry committed while a full trim awaits its sync is kept and flushed normally.
 #[test]
-fn what_is_committed_while_a_trim_is_synced_stays() {
+fn entry_committed_during_a_trim_is_kept() {
     let sim = Sim::new(SimConfig { seed: 1, faults: FaultPlan::none() });
     let config = LogConfig { disk_reserve_bytes: 0, ..LogConfig::default() };
     let log = open(&sim, SOURCE, &config);

@@ -1,4 +1,4 @@
-//! Making batches: records go in one by one, a whole batch comes out.
+//! Builds record batches.
 
 use crate::{
     Compression, HEADER_BYTES, Header,
@@ -8,18 +8,18 @@ use crate::{
 };
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Who an idempotent batch is from.
+/// Producer fields of an idempotent batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// Its id.
+    /// The producer id.
     pub id: i64,
-    /// Its epoch.
+    /// The producer epoch.
     pub epoch: i16,
     /// Sequence of the first record.
     pub base_sequence: i32,
 }
 
-/// Gathers records into one batch. Records are written straight into the batch's bytes; nothing is allocated per record.
+/// Builds one batch. Records are encoded directly into its buffer, without per-record allocation.
 #[derive(Debug)]
 pub struct Builder {
     bytes: BytesMut,
@@ -89,7 +89,7 @@ impl Builder {
     /// The finished batch, with base offset 0.
     ///
     /// # Errors
-    /// Only if a codec fails, which it does for want of memory alone.
+    /// If compression fails, which happens only when out of memory.
     pub fn build(self, producer: Option<Producer>) -> std::io::Result<BytesMut> {
         let header = Header {
             base_offset: 0,
@@ -109,7 +109,7 @@ impl Builder {
     }
 }
 
-/// Compresses what lies behind the space for the header, writes the header and its CRC.
+/// Compresses the bytes after the header space, then writes the header and CRC.
 pub(crate) fn finish(mut bytes: BytesMut, mut header: Header, compression: Compression) -> std::io::Result<BytesMut> {
     if compression != Compression::None {
         let packed = compress(compression, &bytes[HEADER_BYTES..])?;
@@ -161,7 +161,7 @@ fn put_nullable(out: &mut BytesMut, bytes: Option<&[u8]>) {
     }
 }
 
-/// A batch of one record stamped with the server's time: what system topics are made of.
+/// Builds a single-record batch with the server's timestamp, as used in internal topics.
 pub fn single(now_ms: i64, key: &[u8], value: Option<&[u8]>) -> std::io::Result<BytesMut> {
     let mut builder = Builder::new(Compression::None, HEADER_BYTES + 64 + key.len() + value.map_or(0, <[u8]>::len));
     builder.append(now_ms, Some(key), value, &[] as &[(&[u8], Option<&[u8]>)]);
@@ -170,5 +170,5 @@ pub fn single(now_ms: i64, key: &[u8], value: Option<&[u8]>) -> std::io::Result<
     Ok(bytes)
 }
 
-/// No headers, typed: for callers that have none.
+/// An empty list of record headers.
 pub const NO_HEADERS: &[(Bytes, Option<Bytes>)] = &[];

@@ -1,8 +1,6 @@
-//! The five codecs of Kafka, with bounds on what comes out.
+//! Kafka's five compression codecs, with limits on the decompressed size.
 //!
-//! Decompression never fills memory by a claim: output grows as bytes come, and ends at the limit. The absolute limit is what
-//! protects memory. The limit on the ratio is there for the processor, and is asked only past a size that honest batches do
-//! not reach: one line a million times is honest, and zstd makes a ten-thousandth of it.
+//! Decompression does not trust declared sizes: the output grows as data is decoded, up to the limit. The absolute limit protects memory. The ratio limit protects the CPU and applies only above the size of legitimate batches, because these can be very compressible: zstd shrinks a million identical lines 10,000 times.
 
 use crate::BatchError;
 use bytes::Bytes;
@@ -16,7 +14,7 @@ use zstd::zstd_safe::DCtx;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Compression {
-    /// Not at all.
+    /// Uncompressed.
     #[default]
     None = 0,
     /// gzip.
@@ -41,7 +39,7 @@ impl Compression {
         })
     }
 
-    /// Kafka's name of it.
+    /// Returns Kafka's name for the codec.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -71,21 +69,21 @@ impl std::str::FromStr for Compression {
     }
 }
 
-/// How much may come out of a batch: never more than `bytes_max`; up to `ratio_from` whatever the ratio is; between the two
-/// at most `ratio_max` times what went in.
+/// Limits on the decompressed size of a batch.
+///
+/// The size never exceeds `bytes_max`. Above `ratio_from` it is also limited to `ratio_max` times the compressed size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecompressLimits {
     /// Decompressed bytes at most.
     pub bytes_max: usize,
-    /// Decompressed bytes up to which the ratio is not asked.
+    /// Decompressed size in bytes above which the ratio limit applies.
     pub ratio_from: usize,
     /// Decompressed bytes per compressed byte at most, past `ratio_from`.
     pub ratio_max: usize,
 }
 
 impl Default for DecompressLimits {
-    /// 128 MiB, eight times the largest batch that a topic may be configured to take (16 MiB). Up to that largest size any
-    /// ratio is fine, since the same records would have been taken uncompressed; past it 100 to 1.
+    /// Allows 128 MiB, eight times the largest configurable batch size (16 MiB). The 100:1 ratio limit applies only above 16 MiB, since smaller batches could have been sent uncompressed.
     fn default() -> Self {
         Self { bytes_max: 128 * 1024 * 1024, ratio_from: 16 * 1024 * 1024, ratio_max: 100 }
     }
@@ -98,21 +96,20 @@ impl DecompressLimits {
         Self { bytes_max, ratio_from: bytes_max, ratio_max: usize::MAX }
     }
 
-    /// Bytes that may come out of `len` compressed ones.
+    /// Returns the maximum decompressed size for `len` compressed bytes.
     #[must_use]
     pub fn ceiling(&self, len: usize) -> usize {
         self.bytes_max.min(self.ratio_from.max(len.saturating_mul(self.ratio_max)))
     }
 }
 
-/// Windows of zstd are refused past these bounds, as powers of two. The lower is what RFC 8878 asks of every reader; the
-/// upper is what the highest level of any client's library uses.
+/// Bounds of the zstd window size limit, as log2. The lower is what RFC 8878 recommends for every decoder; the upper is what client libraries use at their highest level.
 const ZSTD_WINDOW_LOG: std::ops::RangeInclusive<u32> = 23..=27;
 
 /// Head of xerial's framing: its magic, then two version numbers that readers ignore.
 const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 const XERIAL_HEAD_BYTES: usize = 16;
-/// What xerial's writer puts in a block, in bytes.
+/// Block size of xerial's writer, in bytes.
 const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
 
 /// Compresses `bytes`.
@@ -153,7 +150,7 @@ pub(crate) fn decompress(codec: Compression, bytes: &Bytes, limits: DecompressLi
         Compression::Lz4 => drain(codec, lz4_flex::frame::FrameDecoder::new(&bytes[..]), limit),
         Compression::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::with_buffer(&bytes[..]).map_err(|e| refused(codec, e))?;
-            // The library takes a window's memory by the frame's claim, and touches no more of it than comes out.
+            // zstd allocates the window size that the frame declares, but touches only as much as it outputs.
             let window_log = (usize::BITS - limit.leading_zeros()).clamp(*ZSTD_WINDOW_LOG.start(), *ZSTD_WINDOW_LOG.end());
             decoder.window_log_max(window_log).map_err(|e| refused(codec, e))?;
             drain(codec, decoder, limit)
@@ -162,7 +159,7 @@ pub(crate) fn decompress(codec: Compression, bytes: &Bytes, limits: DecompressLi
     }
 }
 
-/// Memory that decompressing needs, kept from one batch to the next.
+/// Decompression buffers that are reused across batches.
 #[derive(Default)]
 pub struct Scratch {
     pub(crate) window: Vec<u8>,
@@ -170,7 +167,7 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Gives back what an unusual batch needed and others will not.
+    /// Frees the zstd context if an unusual batch made it too large.
     pub fn shrink(&mut self) {
         self.zstd.take_if(|context| context.sizeof() > SCRATCH_BYTES_MAX);
     }
@@ -182,14 +179,14 @@ impl fmt::Debug for Scratch {
     }
 }
 
-/// What [`Scratch`] keeps, in bytes: a context of zstd with a window of 2 MiB, as zstd's default level has it.
+/// Maximum context size that [`Scratch`] retains, in bytes: enough for the 2 MiB window of zstd's default level.
 const SCRATCH_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// The window of a usual stream, in bytes.
+/// Maximum zstd window of a typical stream, in bytes.
 const STREAM_WINDOW_BYTES_MAX: u64 = 1 << *ZSTD_WINDOW_LOG.start();
-/// What comes out of a batch that can only be read as a stream with as much memory as comes out: a bare block of snappy, or zstd with a larger window. In bytes.
+/// Output limit, in bytes, for data whose decoder needs as much memory as it outputs: an unframed snappy block, or zstd with a larger window.
 const STREAM_WHOLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Bytes that may come out of [`stream`].
+/// Returns the output limit of [`stream`], in bytes.
 pub(crate) fn stream_limit(codec: Compression, bytes: &[u8], limits: DecompressLimits) -> usize {
     let limit = limits.ceiling(bytes.len());
     let has_large_window = codec == Compression::Zstd && zstd_window(bytes) > STREAM_WINDOW_BYTES_MAX;
@@ -223,7 +220,7 @@ pub(crate) fn stream<'a>(
     })
 }
 
-/// The window that the first frame asks for, in bytes (RFC 8878, 3.1.1.1); 0 if there is no frame.
+/// Returns the window size of the first frame in bytes (RFC 8878, 3.1.1.1), or 0 if there is no frame.
 fn zstd_window(bytes: &[u8]) -> u64 {
     match bytes {
         [_, _, _, _, descriptor, ..] if descriptor & 0x20 != 0 => {
@@ -237,7 +234,7 @@ fn zstd_window(bytes: &[u8]) -> u64 {
     }
 }
 
-/// Snappy, one block after the other.
+/// A snappy decoder that holds one block at a time.
 struct SnappyStream<'a> {
     rest: &'a [u8],
     is_framed: bool,
@@ -277,7 +274,7 @@ pub(crate) fn refused(codec: Compression, why: impl fmt::Display) -> BatchError 
     BatchError::Decompress { codec, message: why.to_string() }
 }
 
-/// Reads all that `decoder` gives, up to the limit and not a byte more.
+/// Reads `decoder` to the end. Fails if the output exceeds `limit`.
 fn drain(codec: Compression, decoder: impl Read, limit: usize) -> Result<Bytes, BatchError> {
     let mut out = Vec::new();
     decoder.take((limit as u64).saturating_add(1)).read_to_end(&mut out).map_err(|e| refused(codec, e))?;
@@ -304,7 +301,7 @@ fn xerial_short(wanted: usize, left: usize) -> BatchError {
     BatchError::Short { what: "snappy frame", wanted, left }
 }
 
-/// What lies behind the head of xerial's framing.
+/// Returns the bytes after the xerial header.
 fn xerial_blocks(bytes: &[u8]) -> Result<&[u8], BatchError> {
     bytes.get(XERIAL_HEAD_BYTES..).ok_or_else(|| xerial_short(XERIAL_HEAD_BYTES, bytes.len()))
 }
@@ -318,15 +315,14 @@ fn xerial_block<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BatchError> {
     Ok(block)
 }
 
-/// A bare block says at its head how long it will be; snappy's own format bounds that by 64 times its length or so, which
-/// is checked before memory is taken by the claim.
+/// Decompresses one raw block. Its declared length is checked against snappy's maximum expansion (about 64 times) before memory is allocated.
 fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
     let codec = Compression::Snappy;
     let len = snap::raw::decompress_len(block).map_err(|e| refused(codec, e))?;
     if len > limit.saturating_sub(out.len()) {
         return Err(BatchError::TooLarge { limit });
     }
-    // No element of the format yields more than 64 bytes of two.
+    // A two-byte snappy element yields at most 64 bytes.
     if len > block.len().saturating_mul(64) {
         return Err(refused(codec, format!("{} bytes cannot become {len}", block.len())));
     }

@@ -1,61 +1,61 @@
-//! What can be wrong with a batch.
+//! Errors for invalid record batches.
 
 use crate::Compression;
 use std::fmt;
 
-/// Refused records of a batch that are named one by one.
+/// Maximum number of rejected records reported individually per batch.
 pub const RECORD_ERRORS_MAX: usize = 10;
 
-/// Why bytes are not a batch that we take. No variant is our own fault; all are answered to whoever sent the bytes.
+/// Reason why a batch is invalid. Every variant is caused by the input and is returned to the sender.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// Fewer bytes than the value needs.
+    /// The input is truncated.
     #[error("{what}: {wanted} bytes wanted, {left} left")]
     Short {
-        /// What was being read.
+        /// The item being read.
         what: &'static str,
         /// Bytes wanted.
         wanted: usize,
         /// Bytes left.
         left: usize,
     },
-    /// Not magic 2: message sets of before Kafka 0.11 are not taken.
+    /// The magic byte is not 2. Message sets from before Kafka 0.11 are not supported.
     #[error("record batch of magic {0}, only 2 is supported: use a client of Kafka 0.11 or newer")]
     Magic(i8),
     /// The length field and the bytes disagree.
     #[error("the batch says {claimed} bytes, there are {found}")]
     Length {
-        /// What the header says of the whole batch.
+        /// Total batch length declared by the header.
         claimed: i64,
-        /// What there is.
+        /// Actual length.
         found: usize,
     },
-    /// The checksum is wrong: bytes were damaged on their way.
+    /// CRC mismatch: the batch is corrupt.
     #[error("CRC-32C of the batch is {found:#010x}, its header says {expected:#010x}: the bytes were damaged on their way")]
     Crc {
-        /// What the header says.
+        /// CRC stored in the header.
         expected: u32,
-        /// What the bytes give.
+        /// Computed CRC.
         found: u32,
     },
-    /// A field's value is impossible.
+    /// A field has an invalid value.
     #[error("{field} is {value}, which cannot be")]
     Field {
         /// Kafka's name of the field.
         field: &'static str,
-        /// What was found.
+        /// The invalid value.
         value: i64,
     },
     /// A codec number that Kafka does not have.
     #[error("compression codec {0} is unknown")]
     Codec(u8),
-    /// The codec refused the bytes.
+    /// Decompression failed.
     #[error("{codec} data cannot be decompressed: {message}")]
     Decompress {
         /// The codec.
         codec: Compression,
-        /// What it said.
+        /// The codec's error message.
         message: String,
     },
     /// More decompressed bytes than allowed.
@@ -67,7 +67,7 @@ pub enum BatchError {
     /// Bytes are left after the last record.
     #[error("{0} bytes follow the last record")]
     Trailing(usize),
-    /// A produced batch has records without holes between their offsets.
+    /// A produced batch is empty or has gaps in its offsets.
     #[error("{count} records over {offsets} offsets: a produced batch has at least one record, and no holes")]
     Count {
         /// Records.
@@ -75,24 +75,24 @@ pub enum BatchError {
         /// Offsets.
         offsets: u64,
     },
-    /// Only the system writes control records.
+    /// A client produced a control batch.
     #[error("clients are not allowed to write control records")]
     Control,
-    /// The timestamp type is the topic's to decide.
+    /// A client set the timestamp type, which only the topic configuration determines.
     #[error("producers must not set the timestamp type to LogAppendTime")]
     AppendTime,
-    /// One of the records is not built as records are.
+    /// A record is malformed.
     #[error("record {index} of the batch: {error}")]
     Record {
-        /// Its number in the batch.
+        /// Index of the record in the batch.
         index: u32,
-        /// What is wrong with it.
+        /// The parse error.
         error: Box<BatchError>,
     },
-    /// The records are sound, and the topic does not accept some of them.
+    /// The records are well-formed, but some violate the topic's rules.
     #[error("{count} of the records are not accepted; record {}: {}", first[0].index, first[0].fault)]
     Records {
-        /// How many.
+        /// Number of rejected records.
         count: u32,
         /// The first of them: at least one, at most [`RECORD_ERRORS_MAX`].
         first: Vec<RecordError>,
@@ -102,16 +102,16 @@ pub enum BatchError {
 /// A record that its topic does not accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordError {
-    /// Its number in the batch.
+    /// Index of the record in the batch.
     pub index: u32,
-    /// Why.
+    /// Reason for the rejection.
     pub fault: RecordFault,
 }
 
 /// Why a topic does not accept a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordFault {
-    /// The topic is compacted by key.
+    /// The record has no key, and the topic is compacted.
     NoKey,
     /// Its timestamp is too far from the server's clock. All in milliseconds since 1970.
     Timestamp {

@@ -1,11 +1,8 @@
-//! Keeping some records of a batch, for compaction.
+//! Filters the records of a batch for compaction.
 //!
-//! As Kafka does it: offsets, timestamps and the producer's fields stay, the span of the batch stays (`lastOffsetDelta`), so
-//! that the sequence of offsets can be told from the headers alone. A batch may end up with no record at all.
+//! As in Kafka, offsets, timestamps, producer fields and `lastOffsetDelta` are preserved, so offset ranges can be read from the headers alone. The result may have no records.
 //!
-//! A tombstone must stay for a while after it was first compacted, or a reader that has seen the value would never hear of
-//! its end. How long is written into the batch (KIP-534): an attribute says that the base timestamp is the time from which
-//! tombstones may go, and the records' deltas are told from that.
+//! A tombstone must be retained for a while after its first compaction, or a consumer that read the value could miss the deletion. The delete horizon is stored in the batch (KIP-534): an attribute bit marks the base timestamp as the time from which tombstones may be removed, and the records' deltas are relative to it.
 
 use crate::{
     BatchError, DecompressLimits, HEADER_BYTES, Record, TimestampType, builder,
@@ -14,10 +11,9 @@ use crate::{
 };
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The batch with only the records that `keep` wants; `None` if it wants all, so that the bytes can stay as they are.
+/// Rebuilds the batch with only the records that `keep` accepts. Returns `None` if nothing changes, or if compression runs out of memory.
 ///
-/// `horizon_ms` is stamped as [`Header::delete_horizon`] if one of the kept records is a tombstone. An error means that the
-/// batch cannot be parsed to its end. Should a codec fail to pack what is kept, for want of memory, the batch stays too.
+/// `horizon_ms` is stored as [`Header::delete_horizon`] if a retained record is a tombstone. Fails if the batch cannot be parsed completely.
 pub fn retain(
     batch: &Bytes,
     limits: DecompressLimits,

@@ -1,4 +1,4 @@
-//! The 61 bytes at the head of a batch, and what may be stamped into them.
+//! Parses and updates the 61-byte batch header.
 
 use crate::{BatchError, Compression, Producer};
 
@@ -6,7 +6,7 @@ use crate::{BatchError, Compression, Producer};
 pub const HEADER_BYTES: usize = 61;
 /// Bytes before the fields that `batch len` counts.
 const LEN_END: usize = 12;
-/// Where the CRC lies.
+/// Byte position of the CRC.
 const CRC_AT: usize = 17;
 /// Where the CRC's coverage begins.
 pub(crate) const CRC_FROM: usize = 21;
@@ -16,19 +16,19 @@ const LOG_APPEND_TIME: u16 = 0x08;
 const TRANSACTIONAL: u16 = 0x10;
 pub(crate) const CONTROL: u16 = 0x20;
 pub(crate) const DELETE_HORIZON: u16 = 0x40;
-/// What of the attributes a producer decides.
+/// Attribute bits that a producer may set.
 pub(crate) const OF_PRODUCERS: u16 = COMPRESSION_MASK | TRANSACTIONAL;
 
-/// Whose clock a batch's timestamps are from.
+/// Source of a batch's timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampType {
-    /// The producer's.
+    /// Set by the producer (`CreateTime`).
     Create,
-    /// The server's, when it appended; `max_timestamp` holds for all records.
+    /// Set by the server on append (`LogAppendTime`); `max_timestamp` applies to all records.
     LogAppend,
 }
 
-/// What the head of a batch says.
+/// The parsed header of a record batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// Offset of the first record.
@@ -43,8 +43,7 @@ pub struct Header {
     pub attributes: u16,
     /// Offset of the last record less that of the first.
     pub last_offset_delta: u32,
-    /// What the records' timestamps are told from, in milliseconds since 1970: that of the first record, or, after
-    /// compaction, [`Header::delete_horizon`].
+    /// Base of the records' timestamp deltas, in Unix milliseconds: the first record's timestamp or, after compaction, [`Header::delete_horizon`].
     pub base_timestamp: i64,
     /// The largest timestamp, in milliseconds since 1970.
     pub max_timestamp: i64,
@@ -69,8 +68,7 @@ fn field(name: &'static str, ok: bool, value: i64) -> Result<(), BatchError> {
 }
 
 impl Header {
-    /// Reads the head of a batch and checks that its fields can be; the bytes behind it and the CRC are not looked at.
-    /// `batch_len` may lie beyond the end of `bytes`.
+    /// Parses a header and checks the ranges of its fields. The records and CRC are not checked, and `batch_len` may exceed `bytes.len()`.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         if bytes.len() < HEADER_BYTES {
             return Err(BatchError::Short { what: "batch header", wanted: HEADER_BYTES, left: bytes.len() });
@@ -106,7 +104,7 @@ impl Header {
         })
     }
 
-    /// Offsets that the batch takes.
+    /// Returns the number of offsets that the batch covers.
     #[must_use]
     pub fn record_span(&self) -> u64 {
         u64::from(self.last_offset_delta) + 1
@@ -123,7 +121,7 @@ impl Header {
         Compression::from_attributes(self.attributes & COMPRESSION_MASK)
     }
 
-    /// Whose clock the timestamps are from.
+    /// Returns the source of the timestamps.
     #[must_use]
     pub fn timestamp_type(&self) -> TimestampType {
         if self.attributes & LOG_APPEND_TIME == 0 { TimestampType::Create } else { TimestampType::LogAppend }
@@ -135,14 +133,13 @@ impl Header {
         self.attributes & TRANSACTIONAL != 0
     }
 
-    /// Whether the batch is a marker of the system's own, with no records for applications.
+    /// Whether this is a control batch, which has no application records.
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.attributes & CONTROL != 0
     }
 
-    /// When compaction may drop the batch's tombstones, in milliseconds since 1970 (KIP-534). Only compaction sets it; what
-    /// a producer says there is to be ignored.
+    /// Returns the time from which compaction may remove the batch's tombstones, in Unix milliseconds (KIP-534). Only compaction sets it; a value from a producer must be ignored.
     #[must_use]
     pub fn delete_horizon(&self) -> Option<i64> {
         (self.attributes & DELETE_HORIZON != 0).then_some(self.base_timestamp)
@@ -194,13 +191,13 @@ pub fn check(bytes: &[u8]) -> Result<Header, BatchError> {
     Ok(header)
 }
 
-/// Stamps what the leader assigns, outside the CRC. `bytes` is a batch that [`check`] took.
+/// Sets the leader-assigned fields, which the CRC does not cover. `bytes` must have passed [`check`].
 pub fn stamp(bytes: &mut [u8], base_offset: u64, leader_epoch: i32) {
     bytes[0..8].copy_from_slice(&(base_offset as i64).to_be_bytes());
     bytes[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
 }
 
-/// Stamps the server's time on a batch that [`check`] took, and corrects its CRC.
+/// Sets the log append time and updates the CRC. `bytes` must have passed [`check`].
 pub fn stamp_append_time(bytes: &mut [u8], ms: i64) {
     reseal(bytes, |bytes| {
         let attributes = u16::from_be_bytes(array(bytes, 21)) | LOG_APPEND_TIME;
@@ -209,8 +206,7 @@ pub fn stamp_append_time(bytes: &mut [u8], ms: i64) {
     });
 }
 
-/// Says anew whose batch this is, for a producer that sends it again in a new epoch. `bytes` is a batch that
-/// [`Builder::build`](crate::Builder::build) made; the CRC is computed anew.
+/// Replaces the producer fields and recomputes the CRC, for a resend in a new epoch. `bytes` must come from [`Builder::build`](crate::Builder::build).
 pub fn stamp_producer(bytes: &mut [u8], producer: Producer) {
     bytes[43..51].copy_from_slice(&producer.id.to_be_bytes());
     bytes[51..53].copy_from_slice(&producer.epoch.to_be_bytes());
@@ -218,8 +214,7 @@ pub fn stamp_producer(bytes: &mut [u8], producer: Producer) {
     seal(bytes);
 }
 
-/// Changes fields of the header of a batch whose CRC is right, and corrects the CRC. The records are not read for that: a CRC is linear, so the change of the
-/// header's own CRC says how that of the batch changes.
+/// Modifies the header of a batch with a valid CRC and updates the CRC without reading the records. A CRC is linear, so the change in the header's CRC determines the change in the batch's.
 fn reseal(bytes: &mut [u8], change: impl FnOnce(&mut [u8])) {
     let of_header = |bytes: &[u8]| crc32c::crc32c(&bytes[CRC_FROM..HEADER_BYTES]);
     let (crc, before) = (u32::from_be_bytes(array(bytes, CRC_AT)), of_header(bytes));
@@ -228,15 +223,13 @@ fn reseal(bytes: &mut [u8], change: impl FnOnce(&mut [u8])) {
     bytes[CRC_AT..CRC_FROM].copy_from_slice(&(crc ^ changed).to_be_bytes());
 }
 
-/// Computes the CRC of a batch and writes it where it belongs, after fields under it were changed in place. `bytes` is a batch that
-/// [`check`] took.
+/// Recomputes and stores the CRC after fields were changed in place. `bytes` must have passed [`check`].
 pub fn seal(bytes: &mut [u8]) {
     let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// Walks over batches that lie one behind the other. Each item is a header and its batch's bytes; the first error ends
-/// the walk. CRCs are not checked.
+/// Iterates over concatenated batches, yielding each header and the batch's bytes. Stops after the first error. CRCs are not checked.
 pub fn split(bytes: &[u8]) -> impl Iterator<Item = Result<(Header, &[u8]), BatchError>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {

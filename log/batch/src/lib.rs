@@ -8,15 +8,20 @@
 //!   | offset | len  | epoch | = 2   |     |      | delta    | time   | time  | id      |      | seq.  |     |
 //! ```
 //!
-//! `batch len` counts what follows it; `crc` is CRC-32C over everything from `attr` on. The fields before `attr` are the
-//! leader's to stamp. Records are behind one another, each with varint fields, compressed as a whole where `attr` says so.
+//! `batch len` counts the bytes after it; `crc` is CRC-32C over everything from `attr` on. The leader can set the fields before `attr` without changing the CRC. Records are concatenated, use varint fields, and are compressed together with the codec in `attr`.
 //!
-//! This room is pure: bytes in, facts or errors out. Nothing here panics on foreign bytes, and no length that a batch
-//! claims is allocated before its bytes are there.
+//! This crate does no I/O. It never panics on untrusted bytes and does not allocate by a declared length before the data is present.
 //!
-//! In reading order: [`header`] the first 61 bytes · [`record`] one record · [`compress`] the five codecs with bounds ·
-//! [`records()`] all records of a batch · [`scan`] only when they are from · [`builder`] making batches · [`filter`] keeping some records of a batch ·
-//! [`marker`] what ends a transaction · [`validate`] checking all that a client produced.
+//! Modules, in reading order:
+//! - [`header`]: the first 61 bytes
+//! - [`record`]: one record
+//! - [`compress`]: the five codecs, with size limits
+//! - [`records()`]: iterating over a batch's records
+//! - [`scan`]: reading only offsets and timestamps
+//! - [`builder`]: building batches
+//! - [`filter`]: removing records for compaction
+//! - [`marker`]: transaction markers
+//! - [`validate`]: validating produced batches
 
 pub mod builder;
 pub mod compress;

@@ -6,17 +6,17 @@
 //!   value  | version i16 = 0 | coordinator epoch i32 |
 //! ```
 //!
-//! What Kafka calls the coordinator's epoch, by which late markers are known, is here the number of the producer's transaction.
+//! Kafka's coordinator epoch field, used to detect stale markers, holds the producer's transaction number here.
 
 use crate::{Builder, Compression, HEADER_BYTES, Header, Producer, builder::NO_HEADERS, header::CONTROL, header::seal, records};
 use bytes::{Bytes, BytesMut};
 
-/// What ends a transaction.
+/// A transaction's commit or abort marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marker {
-    /// Whether what it ends took effect.
+    /// True for a commit, false for an abort.
     pub commit: bool,
-    /// Which transaction of its producer it was: at least 1, and larger than that of any before.
+    /// The producer's transaction number: at least 1 and strictly increasing.
     pub number: i32,
 }
 
@@ -40,7 +40,7 @@ impl Marker {
         Ok(batch)
     }
 
-    /// What a batch ends, whose header was parsed; `None` if it is no marker.
+    /// Parses the marker in a batch. Returns `None` if the batch is not a marker.
     #[must_use]
     pub fn of(batch: &Bytes, header: &Header) -> Option<Self> {
         if !header.is_control() || !header.is_transactional() || header.producer_id < 0 {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marker_comes_back_and_nothing_else_is_one() {
+    fn marker_round_trips_and_data_is_not_a_marker() {
         for marker in [Marker { commit: true, number: 1 }, Marker { commit: false, number: i32::MAX }] {
             let batch = marker.batch(7, 3, 1_700_000_000_000).expect("built").freeze();
             let header = crate::check(&batch).expect("sound");
@@ -69,7 +69,7 @@ mod tests {
             for at in HEADER_BYTES..batch.len() {
                 let mut other = BytesMut::from(&batch[..]);
                 other[at] ^= 0xff;
-                // It may be another one, and nothing panics.
+                // This may parse as a different marker but must not panic.
                 let _ = Marker::of(&other.freeze(), &header);
             }
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 /// One record. Its bytes are shared with the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its place in the partition.
+    /// The record's offset in the partition.
     pub offset: u64,
     /// Milliseconds since 1970.
     pub timestamp: i64,
@@ -20,7 +20,7 @@ pub struct Record {
     pub key: Option<Bytes>,
     /// The value; `None` is null (a tombstone where the topic is compacted).
     pub value: Option<Bytes>,
-    /// The headers as they lie, parsed by [`Record::headers`].
+    /// The encoded headers, parsed by [`Record::headers`].
     pub(crate) headers: Bytes,
     pub(crate) headers_count: u32,
 }
@@ -28,7 +28,7 @@ pub struct Record {
 /// One header of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeaderRef {
-    /// Its name, UTF-8 where the producer kept the rule.
+    /// The header key. It should be UTF-8, which is not checked here.
     pub key: Bytes,
     /// Its value; `None` is null.
     pub value: Option<Bytes>,
@@ -85,7 +85,7 @@ impl<'a> Cursor<'a> {
         Ok(HeaderRef { key, value: self.nullable("record header value")? })
     }
 
-    /// The next record, all of it, and what it says of its place.
+    /// Parses the next record and its offset and timestamp deltas.
     pub(crate) fn record(&mut self) -> Result<(Deltas, Record), BatchError> {
         let len = self.varint("record length")?;
         let len = usize::try_from(len).map_err(|_| BatchError::Field { field: "record length", value: len })?;
@@ -94,7 +94,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The inside of one record.
+/// A cursor over the body of one record.
 struct Body<'a> {
     all: &'a Bytes,
     at: usize,
@@ -147,7 +147,7 @@ impl Body<'_> {
 }
 
 impl Record {
-    /// Whether it says that its key is no more: a key and no value.
+    /// Whether the record deletes its key: it has a key and a null value.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.key.is_some() && self.value.is_none()

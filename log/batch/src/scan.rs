@@ -1,7 +1,6 @@
-//! Where records are and when they are from, without their keys and values.
+//! Scans the offsets and timestamps of records, skipping keys and values.
 //!
-//! The batch is unpacked as a stream and nothing of it is kept, so that a small batch that becomes a huge one costs no
-//! memory. What is skipped is not checked.
+//! The batch is decompressed as a stream and discarded, so memory use does not grow with its decompressed size. Skipped bytes are not validated.
 
 use crate::{BatchError, DecompressLimits, HEADER_BYTES, Header, TimestampType, compress};
 use bytes::Bytes;
@@ -10,13 +9,13 @@ use std::{
     io::{BufRead, BufReader, Read},
 };
 
-/// Read at a time, in bytes.
+/// Read buffer size, in bytes.
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// The first record of a batch for which `wanted` says so of its offset and timestamp, in milliseconds since 1970.
+/// Returns the offset and timestamp (Unix milliseconds) of the first record for which `wanted` is true.
 ///
 /// # Errors
-/// If the batch cannot be unpacked up to that record within `limits`, or a record before it cannot be.
+/// If the batch cannot be decompressed up to that record within `limits`, or an earlier record is malformed.
 pub fn find(batch: &Bytes, limits: DecompressLimits, wanted: impl Fn(u64, i64) -> bool) -> Result<Option<(u64, i64)>, BatchError> {
     let header = Header::parse(batch)?;
     if header.batch_len != batch.len() {
@@ -54,22 +53,20 @@ pub fn find(batch: &Bytes, limits: DecompressLimits, wanted: impl Fn(u64, i64) -
     Ok(None)
 }
 
-/// Whether a header leaves out the largest timestamp, though the first record has one. Batches were appended so before
-/// [`crate::validate`] corrected them.
+/// Whether the header has no max timestamp although the first record has a timestamp. Such batches were stored before [`crate::validate`] began to correct them.
 #[must_use]
 pub fn lacks_newest_timestamp(header: &Header) -> bool {
     header.max_timestamp < 0 && header.base_timestamp >= 0 && header.timestamp_type() == TimestampType::Create
 }
 
-/// The largest timestamp of a batch, in milliseconds since 1970; `None` if its records have none. It is computed where the
-/// header [leaves it out](lacks_newest_timestamp).
+/// Returns the largest timestamp of a batch in Unix milliseconds, or `None` if its records have none. Scans the records if the header [omits it](lacks_max_timestamp).
 #[must_use]
 pub fn newest_timestamp(batch: &Bytes, header: &Header) -> Option<i64> {
     if !lacks_newest_timestamp(header) {
         return Some(header.max_timestamp).filter(|ms| *ms >= 0);
     }
     let newest = Cell::new(header.max_timestamp);
-    // What cannot be read is as old as the records before it.
+    // On a parse error, use the maximum of the preceding records.
     let _ = find(batch, DecompressLimits::default(), |_, timestamp| {
         newest.set(newest.get().max(timestamp));
         false
@@ -77,7 +74,7 @@ pub fn newest_timestamp(batch: &Bytes, header: &Header) -> Option<i64> {
     Some(newest.get()).filter(|ms| *ms >= 0)
 }
 
-/// Reads to the end of it.
+/// Discards the rest of the stream.
 fn skip(stream: &mut impl BufRead) -> std::io::Result<()> {
     loop {
         let n = stream.fill_buf()?.len();
@@ -93,7 +90,7 @@ fn varint(stream: &mut impl Read, field: &'static str, failed: impl Fn(std::io::
     for n in 0..10 {
         let mut byte = [0];
         stream.read_exact(&mut byte).map_err(&failed)?;
-        // The tenth byte has room for one bit.
+        // The tenth byte can hold only one bit.
         if n == 9 && byte[0] > 1 {
             break;
         }

@@ -43,7 +43,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_goes_in_comes_out(rows in proptest::collection::vec(row(), 1..20), codec in 0..5_usize, base in 0..u64::from(u32::MAX)) {
+    fn records_round_trip(rows in proptest::collection::vec(row(), 1..20), codec in 0..5_usize, base in 0..u64::from(u32::MAX)) {
         let mut batch = build(CODECS[codec], &rows, Some(Producer { id: 9, epoch: 3, base_sequence: 77 }));
         stamp(&mut batch, base, 5);
         let header = check(&batch).expect("a sound batch");
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(mut junk in proptest::collection::vec(any::<u8>(), 0..300), whole in any::<bool>(), codec in 0..7_u16) {
+    fn arbitrary_bytes_do_not_panic(mut junk in proptest::collection::vec(any::<u8>(), 0..300), whole in any::<bool>(), codec in 0..7_u16) {
         if whole && junk.len() > HEADER_BYTES {
             junk[16] = 2;
             let len = junk.len() as i32 - 12;
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn filtering_keeps_places(rows in proptest::collection::vec(row(), 1..20), codec in 0..5_usize, mask in any::<u32>()) {
+    fn filtering_preserves_offsets(rows in proptest::collection::vec(row(), 1..20), codec in 0..5_usize, mask in any::<u32>()) {
         let mut batch = build(CODECS[codec], &rows, Some(Producer { id: 1, epoch: 0, base_sequence: 10 }));
         stamp(&mut batch, 1000, 0);
         let (batch, before) = { let b = batch.freeze(); let r = rows_of(&b); (b, r) };
@@ -108,7 +108,7 @@ proptest! {
 
 /// Built by hand after the protocol guide: one record, key "k", value "v", timestamp 1,000, offset 0.
 #[test]
-fn bytes_are_kafkas() {
+fn encoding_matches_the_kafka_spec() {
     let mut builder = Builder::new(Compression::None, 0);
     builder.append(1000, Some(b"k"), Some(b"v"), builder::NO_HEADERS);
     let batch = builder.build(None).expect("a batch");
@@ -143,7 +143,7 @@ fn append_time_holds_for_all_records() {
 }
 
 #[test]
-fn bombs_are_stopped() {
+fn decompression_bombs_are_rejected() {
     let rows: Vec<Row> = vec![(0, None, Some(vec![0; 32 * 1024 * 1024]), Vec::new())];
     for codec in CODECS {
         let batch = build(codec, &rows, None).freeze();
@@ -156,8 +156,7 @@ fn bombs_are_stopped() {
     }
 }
 
-/// Honest data of one line repeated passes at any ratio up to `ratio_from`; past it the ratio counts, and before all else
-/// the absolute limit.
+/// Repetitive data is accepted at any ratio up to `ratio_from`. Above that the ratio limit applies; the absolute limit always does.
 #[test]
 fn the_ratio_counts_only_for_large_batches() {
     let limits = DecompressLimits { bytes_max: 8 << 20, ratio_from: 1 << 20, ratio_max: 100 };
@@ -188,7 +187,7 @@ fn bare_snappy_is_read() {
     assert_eq!(rows_of(&batch.freeze()), rows_of(&plain.freeze()));
 }
 
-/// A tombstone's time to go is written once, and does not change what records say (KIP-534).
+/// The delete horizon is written once and does not change the records (KIP-534).
 #[test]
 fn a_delete_horizon_changes_no_record() {
     for codec in CODECS {
@@ -200,14 +199,14 @@ fn a_delete_horizon_changes_no_record() {
         assert_eq!((header.delete_horizon(), header.max_timestamp), (Some(90_000), 700));
         assert_eq!(rows_of(&stamped), rows_of(&batch));
         assert_eq!(filter::retain(&stamped, limits, None, |_| true).expect("a batch"), None);
-        // Without a tombstone among what is kept there is nothing to wait for.
+        // No delete horizon is set if no tombstone is retained.
         let kept = filter::retain(&batch, limits, Some(90_000), |r| !r.is_tombstone()).expect("a batch").expect("rebuilt");
         assert_eq!(check(&kept).expect("a sound batch").delete_horizon(), None);
     }
 }
 
 #[test]
-fn batches_are_cut_apart() {
+fn concatenated_batches_are_split() {
     let one = build(Compression::None, &[(1, None, Some(vec![1]), Vec::new())], None);
     let two = build(Compression::Lz4, &[(2, None, Some(vec![2]), Vec::new())], None);
     let both = [&one[..], &two[..]].concat();
@@ -220,7 +219,7 @@ fn batches_are_cut_apart() {
 }
 
 #[test]
-fn a_batch_of_a_new_epoch_is_the_batch_that_would_have_been_built_in_it() {
+fn stamp_producer_matches_a_fresh_build() {
     let rows = vec![(5, Some(b"k".to_vec()), Some(b"v".to_vec()), Vec::new()); 3];
     let (old, new) = (Producer { id: 7, epoch: 0, base_sequence: 40 }, Producer { id: 7, epoch: 1, base_sequence: 0 });
     for codec in CODECS {

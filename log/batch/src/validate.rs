@@ -1,4 +1,4 @@
-//! Validation of a batch that a client produced: nothing that its header says is believed.
+//! Validates produced batches without trusting their headers.
 //!
 //! The checks are those of Kafka's `LogValidator`: the checksum, each field of the header, and every record, decompressed where
 //! it is compressed. The largest timestamp is computed from the records, since retention and lookups by time depend on it.
@@ -17,25 +17,25 @@ use crate::{
 use std::io::Read;
 use walk::Walk;
 
-/// Memory through which decompressed records pass.
+/// Size of the buffer for decompressed records.
 pub const WINDOW_BYTES: usize = 64 * 1024;
-/// Decompressed bytes in one step, about.
+/// Approximate number of decompressed bytes per step.
 const STEP_BYTES: usize = 2 * WINDOW_BYTES;
-/// Keys, values and headers in one step, about.
+/// Approximate number of keys, values and headers per step.
 const STEP_FIELDS: u32 = 32 * 1024;
-/// Bytes of which the checksum is computed in one step.
+/// Bytes checksummed per step.
 const STEP_CRC_BYTES: usize = 1024 * 1024;
 
-/// What a topic asks of the records that are produced to it.
+/// A topic's constraints on produced records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// Whether every record needs a key, as in a compacted topic.
     pub needs_keys: bool,
-    /// Whether the server sets the timestamps when it appends; producers must not say then that theirs are the server's.
+    /// Whether the topic uses `LogAppendTime`. Producers must then not set that timestamp type themselves.
     pub append_time: bool,
     /// The earliest timestamp that is accepted, in milliseconds since 1970.
     pub timestamp_min: i64,
-    /// The latest one.
+    /// The latest accepted timestamp.
     pub timestamp_max: i64,
 }
 
@@ -59,7 +59,7 @@ pub struct Validation<'a> {
 
 /// Where the records come from.
 enum Input<'a> {
-    /// The checksum comes first.
+    /// Not opened yet, because the checksum is verified first.
     Closed(&'a mut Scratch),
     /// The batch itself, from this byte on.
     Plain(usize),
@@ -73,12 +73,12 @@ struct Stream<'a> {
     window: &'a mut Vec<u8>,
     /// Bytes in the window that are not parsed yet.
     filled: usize,
-    /// Bytes that have come out so far, and may at most.
+    /// Bytes decompressed so far, limited by `bytes_max`.
     bytes: usize,
     bytes_max: usize,
 }
 
-/// What validation found out about a batch that may be appended.
+/// Result of a successful validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validated {
     header: Header,
@@ -96,7 +96,7 @@ impl std::fmt::Debug for Input<'_> {
 }
 
 impl<'a> Validation<'a> {
-    /// Begins with a batch, which must be all of `batch`. The header is checked at once.
+    /// Starts validating `batch`, which must be exactly one batch. Parses the header immediately.
     pub fn begin(batch: &'a [u8], rules: Rules, limits: DecompressLimits, scratch: &'a mut Scratch) -> Result<Self, BatchError> {
         let header = Header::parse(batch)?;
         if header.batch_len != batch.len() {
@@ -134,13 +134,13 @@ impl<'a> Validation<'a> {
         }
         let max_timestamp = self.walk.finish()?;
         if max_timestamp < 0 && self.header.base_timestamp >= 0 {
-            // No record has a time, and the header has one: the log would take it for a batch that was never validated.
+            // The header has a timestamp but no record does. The log would mistake this for an unvalidated batch.
             return Err(BatchError::Field { field: "baseTimestamp", value: self.header.base_timestamp });
         }
         Ok(Some(Validated { header: self.header, max_timestamp }))
     }
 
-    /// Goes on with the checksum; true once it is known to be right.
+    /// Advances the checksum by one step. Returns true once it is verified.
     fn sum(&mut self) -> Result<bool, BatchError> {
         let to = self.batch.len().min(self.summed + STEP_CRC_BYTES);
         self.crc = crc32c::crc32c_append(self.crc, &self.batch[self.summed..to]);
@@ -217,8 +217,7 @@ fn end_of_records(left: usize) -> Result<bool, BatchError> {
     if left == 0 { Ok(true) } else { Err(BatchError::Trailing(left)) }
 }
 
-/// Checks what a producer may say in a header. The fields that the leader stamps are overwritten whatever they are, except the base offset: Kafka refuses one that
-/// is not 0.
+/// Checks the header fields set by the producer. Leader-assigned fields are ignored, except that the base offset must be 0, as in Kafka.
 fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
     let field = |field, value| Err(BatchError::Field { field, value });
     if header.base_offset != 0 {
@@ -246,8 +245,7 @@ fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
 }
 
 impl Validated {
-    /// Corrects what the header says otherwise than the records, and clears attributes that are not a producer's to set. Returns the header as it is now. `batch` is
-    /// the batch that was validated.
+    /// Corrects the max timestamp and clears attributes that producers may not set. Returns the updated header. `batch` must be the validated batch.
     pub fn apply(self, batch: &mut [u8]) -> Header {
         let attributes = self.header.attributes & header::OF_PRODUCERS;
         let corrected = Header { attributes, max_timestamp: self.max_timestamp, ..self.header };

@@ -22,10 +22,10 @@ pub(crate) fn len(n: i64) -> usize {
     (64 - (z | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Reads one, advancing `bytes`.
+/// Reads one varint, advancing `bytes`.
 #[inline]
 pub(crate) fn take(bytes: &mut &[u8], what: &'static str) -> Result<i64, BatchError> {
-    // Most are of one byte.
+    // Fast path: most varints are one byte long.
     if let [byte @ ..0x80, rest @ ..] = bytes {
         *bytes = rest;
         return Ok(i64::from(*byte >> 1) ^ -i64::from(*byte & 1));

@@ -15,7 +15,7 @@ fn batch(records: u64, base: u64) -> (Bytes, Header) {
     (bytes.freeze(), header)
 }
 
-/// Five batches of two records each; the first two are settled.
+/// Returns a group of five two-record batches, the first two flushed.
 fn five() -> Group {
     let mut group = Group::new(GroupId(1), GroupConfig::default());
     for i in 0..5 {
@@ -37,14 +37,14 @@ fn batches_take_dense_offsets_and_indexes() {
 }
 
 #[test]
-fn a_trim_below_the_settled_end_leaves_it() {
+fn trim_below_the_flush_position_keeps_it() {
     let group = five();
     assert_eq!(group.trimmed(Offset(3)), Some(group.settled));
     assert_eq!(group.trimmed(Offset(0)), None, "nothing to trim");
 }
 
 #[test]
-fn a_trim_at_or_past_the_settled_end_begins_a_new_segment() {
+fn trim_at_or_past_the_flush_position_starts_a_new_segment() {
     let group = five();
     let at = group.trimmed(Offset(4)).expect("later than the start");
     assert_eq!((at.index, at.next_offset, at.segment), (Index(2), Offset(4), None));
@@ -53,7 +53,7 @@ fn a_trim_at_or_past_the_settled_end_begins_a_new_segment() {
 }
 
 #[test]
-fn notes_that_cannot_be_are_refused() {
+fn invalid_control_frames_are_rejected() {
     let mut group = five();
     let note = |index, next| Settled { index: Index(index), term: TERM, next_offset: Offset(next), segment: None };
     assert!(group.apply_settled(note(2, 4)).is_err(), "settled already");

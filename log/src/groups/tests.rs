@@ -28,7 +28,7 @@ fn sync(groups: &mut Groups, id: u64, settle_bytes: usize) {
 }
 
 #[test]
-fn a_file_is_needed_by_the_group_that_holds_it_back() {
+fn unflushed_entries_pin_their_journal_file() {
     let mut groups = Groups::default();
     groups.insert(Group::new(GroupId(1), GroupConfig::default()));
     groups.insert(Group::new(GroupId(2), GroupConfig::default()));
@@ -60,7 +60,7 @@ fn a_group_is_ready_once_and_again_when_it_has_more() {
 }
 
 #[test]
-fn the_largest_are_those_with_the_most_that_can_be_settled() {
+fn largest_orders_groups_by_flushable_bytes() {
     let mut groups = Groups::default();
     let sizes = [(1, 1), (2, 4), (3, 2), (4, 6), (5, 9)];
     for (id, entries) in sizes {
@@ -75,7 +75,7 @@ fn the_largest_are_those_with_the_most_that_can_be_settled() {
     assert_eq!(largest(&groups, 3), [5, 2, 3], "what is not synced cannot be settled");
     assert_eq!(largest(&groups, 10), [5, 2, 3, 1]);
     assert_eq!(largest(&groups, 0), [0_u64; 0]);
-    // Settled, and not noted yet: it takes memory, and settling it again would bring little.
+    // Flushed, but the frame is not yet synced: the entries still use memory, and another flush would free little.
     groups.get_mut(GroupId(5)).expect("it is there").settled.index = Index(8);
     assert_eq!(largest(&groups, 10), [2, 3, 1]);
     groups.release(GroupId(5), Index(8), Offset(0));
@@ -83,7 +83,7 @@ fn the_largest_are_those_with_the_most_that_can_be_settled() {
 }
 
 #[test]
-fn only_synced_entries_are_settled() {
+fn only_synced_entries_are_flushed() {
     let mut groups = Groups::default();
     groups.insert(Group::new(GroupId(1), GroupConfig::default()));
     push(&mut groups, 1, 1);
@@ -119,7 +119,7 @@ fn op() -> impl Strategy<Value = Op> {
 
 proptest! {
     #[test]
-    fn accounts_stay_right(ops in proptest::collection::vec(op(), 0..80)) {
+    fn accounting_stays_consistent(ops in proptest::collection::vec(op(), 0..80)) {
         let mut groups = Groups::default();
         let mut file = 1;
         for op in ops {
@@ -153,7 +153,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_gone_holds_its_file_until_that_is_known() {
+fn truncated_entries_pin_their_file_until_synced() {
     let mut groups = Groups::default();
     let replica = Some(Box::new(crate::replica::Replica::new(Bytes::new())));
     groups.insert(Group { replica, ..Group::new(GroupId(1), GroupConfig::default()) });
@@ -171,7 +171,7 @@ fn what_is_gone_holds_its_file_until_that_is_known() {
 }
 
 #[test]
-fn groups_that_grow_alike_are_not_settled_at_once() {
+fn flush_thresholds_are_staggered() {
     let bytes: usize = 4 << 20;
     let of = |node, id, settled| enough(node, GroupId(id), Index(settled), bytes);
     let all: Vec<usize> = (0..16).flat_map(|id| [0, 1000, 2000].map(|settled| of(1, id, settled))).collect();

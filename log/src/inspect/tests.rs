@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 const FILE: FileHeader = FileHeader { cluster_id: 1, node_id: 2, home: 3, file_seq: 4, nonce: 5, file_len: 1 << 16 };
 
-/// A journal file with three flushes: a note, a mark, a note.
+/// Returns a journal file with three commits: a control frame, a sync marker, a control frame.
 fn journal() -> Vec<u8> {
     let mut bytes = vec![0; FILE.file_len as usize];
     bytes[..64].copy_from_slice(&FILE.encode());
@@ -29,7 +29,7 @@ fn journal() -> Vec<u8> {
 }
 
 #[test]
-fn a_journal_file_is_told_flush_by_flush() {
+fn journal_file_is_described_commit_by_commit() {
     let told = describe(&journal(), true);
     let expected = "\
 journal file 4 of home 3, node 2, cluster 0000000000000001: 65536 bytes, life 0000000000000005
@@ -44,7 +44,7 @@ ends at byte 16384; behind it are zeros, old bytes of an earlier life, or a flus
 }
 
 #[test]
-fn damage_is_told_with_its_place_and_does_not_hide_what_follows() {
+fn corruption_is_reported_with_its_position_and_skipped() {
     let mut bytes = journal();
     bytes[8200] ^= 1;
     let told = describe(&bytes, false);
@@ -59,7 +59,7 @@ fn damage_is_told_with_its_place_and_does_not_hide_what_follows() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..9000), journal in any::<bool>()) {
+    fn arbitrary_bytes_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..9000), journal in any::<bool>()) {
         if journal && bytes.len() > 64 {
             bytes[..64].copy_from_slice(&FILE.encode());
         }

@@ -1,4 +1,4 @@
-//! The payloads of notes about groups: settings, and a group as a checkpoint keeps it. Pure.
+//! Encoding of group settings and of checkpointed group state. No I/O.
 //!
 //! ```text
 //! settings     | version u8 = 2 | retention_ms opt | retention_bytes opt | segment_bytes u64 | segment_ms u64 | flags u8 (1 compact, 2 delete)
@@ -12,8 +12,7 @@
 //! new replica  | settings | members |
 //! ```
 //!
-//! A journal file begins with a checkpoint: a frame per group as it was just before the file's first entry, then
-//! `CheckpointEnd` with their number. Only the checkpoint of the oldest file is ever read; the others wait to become it.
+//! A journal file begins with a checkpoint: one frame per group with its state before the file's first entry, then `CheckpointEnd` with the group count. Recovery uses only the checkpoint of the oldest file.
 
 use super::format::{FormatError, Settled};
 use crate::{config::GroupConfig, group::Group, producers::Producers, replica::Replica};
@@ -21,7 +20,7 @@ use bytes::BufMut;
 use millpond_runtime::{GroupId, Index, Offset, codec::Reader};
 
 const SETTINGS_VERSION: u8 = 2;
-/// Without bounds of how long compaction may wait.
+/// Version without `max_compaction_lag_ms` and `min_dirty_millionths`.
 const SETTINGS_VERSION_1: u8 = 1;
 const COMPACT: u8 = 1;
 const DELETE: u8 = 2;
@@ -82,7 +81,7 @@ pub fn decode_config(r: &mut Reader<'_>) -> Result<GroupConfig, FormatError> {
     Ok(GroupConfig { max_compaction_lag_ms: r.u64()?, min_dirty_millionths: r.u32()?, ..config })
 }
 
-/// Appends a group as it is now.
+/// Encodes a group's state.
 pub fn encode_group(group: &Group, out: &mut Vec<u8>) {
     encode_config(&group.config, out);
     out.put_u64_le(group.start_offset.0);
@@ -94,7 +93,7 @@ pub fn encode_group(group: &Group, out: &mut Vec<u8>) {
     group.replica.iter().for_each(|replica| replica.encode(out));
 }
 
-/// Reads a group as it was.
+/// Decodes and validates a group's state.
 pub fn decode_group(id: GroupId, r: &mut Reader<'_>) -> Result<Group, FormatError> {
     let mut group = Group::new(id, decode_config(r)?);
     group.start_offset = Offset(r.u64()?);

@@ -1,52 +1,50 @@
-//! Whether a small flush should wait for company. Pure.
+//! Decides whether a small journal commit waits briefly for more appends (PostgreSQL's `commit_delay`). No I/O.
 //!
-//! Whoever was acknowledged by the last flush will often append again at once. If the next flush leaves without them, clients fall into two camps that
-//! take turns: while one camp's flush is under way the other's gathers, and every flush is half full. So a flush waits for as many entries
-//! as the last one acknowledged, but not for longer than a flush takes, since both camps have gained from it by then; and if waiting brings
-//! nobody, as with one client or with clients who come when they like, the next flushes do not wait, twice as many each time; half as many after each wait
-//! that was worth while, so that chance, which brings somebody now and then, does not have every other flush wait.
+//! Clients acknowledged by the last commit often append again immediately. If the next commit starts without them, clients split into two alternating sets and every commit is half full. A commit therefore waits for as many entries as the last one acknowledged, for at most the duration of a commit, within which both sets benefit.
+//!
+//! If a wait collects too few entries, as with one client or independent arrivals, the next commits skip it. The number of skips doubles after each useless wait and halves after each useful one, so that occasional random arrivals do not make every other commit wait.
 
 use std::time::Duration;
 
-/// A flush of this many bytes is not small: twice the bytes take about twice the time.
+/// Commits of at least this size never wait: their duration is proportional to their size.
 const BYTES_MAX: usize = 128 << 10;
 /// The longest wait, in µs, however slow the disk is.
 const WAIT_US_MAX: u64 = 1_000;
-/// The shortest that is worth a timer, in µs.
+/// The shortest wait that is worth a timer, in µs.
 const WAIT_US_MIN: u64 = 20;
-/// At most so many flushes (a power of two) in a row do not wait after waits that brought nobody.
+/// Maximum consecutive commits that skip the delay after useless waits; a power of two.
 const SKIP_MAX: u32 = 256;
 
-/// See the module.
+/// Adaptive state of the commit delay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Company {
-    /// Entries that were acknowledged by the last flush, less those that have come since.
+    /// Entries acknowledged by the last commit, minus those appended since.
     owed: u64,
-    /// Time of a flush, in µs, smoothed.
+    /// Smoothed commit duration, in µs.
     flush_us: u64,
-    /// Flushes that will not wait.
+    /// Remaining commits that skip the delay.
     skip: u32,
-    /// How many will not after the next wait that brings nobody.
+    /// Current backoff, in skipped commits.
     skip_next: u32,
 }
 
 impl Company {
-    /// An entry has been appended. True if everybody who was waited for has come.
+    /// Records an append. Returns true if it was the last one expected.
     pub(crate) fn came(&mut self) -> bool {
         let waited = self.owed == 1;
         self.owed = self.owed.saturating_sub(1);
         waited
     }
 
-    /// A flush with so many entries is synced, which took so long.
+    /// Records the entry count and duration of a synced commit.
     pub(crate) fn synced(&mut self, entries: u64, took_us: u64) {
         self.owed = entries;
-        // An outlier counts as little as what it tells about the next one.
+        // Clamp outliers, which do not predict the next commit.
         let took_us = if self.flush_us == 0 { took_us } else { took_us.min(4 * self.flush_us + WAIT_US_MIN) };
         self.flush_us = (7 * self.flush_us + took_us).div_ceil(8);
     }
 
-    /// How long a flush that has gathered so many bytes should wait, if it should.
+    /// Returns how long a batch of `bytes` should wait, if at all.
     pub(crate) fn wait(&mut self, bytes: usize) -> Option<Duration> {
         let us = self.flush_us.min(WAIT_US_MAX);
         if bytes >= BYTES_MAX || self.owed == 0 || us < WAIT_US_MIN {
@@ -59,9 +57,9 @@ impl Company {
         Some(Duration::from_micros(us))
     }
 
-    /// The wait is over: how many entries the flush had before, and how many it has now.
+    /// Updates the backoff from the batch's entry counts before and after a wait.
     pub(crate) fn waited(&mut self, before: u64, now: u64) {
-        // Half of those who were waited for make it worth while.
+        // A wait is useful if at least half of the expected entries arrived.
         self.skip_next = if now - before >= self.owed.max(1) { self.skip_next / 2 } else { (2 * self.skip_next).clamp(1, SKIP_MAX) };
         self.skip = self.skip_next;
     }
@@ -71,11 +69,10 @@ impl Company {
 mod tests {
     use super::*;
 
-    /// Clients who append again right after each ack, in a model where a flush takes `flush_us` and a client comes back after `back_us`.
-    /// Returns entries per flush over the last of many flushes.
+    /// Simulates clients that append again `back_us` after each ack, with commits that take `commit_us`. Returns the steady-state entries per commit.
     fn closed_loop(clients: u64, flush_us: u64, back_us: u64) -> f64 {
         let mut company = Company::default();
-        // Moments at which clients come.
+        // Arrival times of the clients.
         let mut coming: Vec<u64> = (0..clients).map(|n| n * flush_us / clients).collect();
         let (mut now, mut flushes, mut entries) = (0, 0_u64, 0_u64);
         let here = |coming: &[u64], now| coming.iter().filter(|at| **at <= now).count() as u64;
@@ -100,7 +97,7 @@ mod tests {
             }
             let gathered = here(&coming, now);
             coming.drain(..gathered as usize);
-            // Those who come during the flush are there before it is synced.
+            // Appends during the commit are counted before its sync.
             for _ in 0..here(&coming, now + flush_us) {
                 company.came();
             }
@@ -115,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn clients_who_come_back_soon_share_each_flush() {
+    fn closed_loop_clients_share_each_commit() {
         let shares: Vec<f64> =
             [(2, 100), (16, 100), (64, 200)].map(|(clients, back)| closed_loop(clients, 400, back) / clients as f64).into();
         assert!(shares.iter().all(|share| *share > 0.9), "{shares:?}");
     }
 
     #[test]
-    fn nobody_waits_for_long_for_those_who_do_not_come() {
+    fn single_client_rarely_waits() {
         let mut company = Company::default();
         let waits = (0..1_000).filter(|_| {
             company.synced(1, 100);
@@ -136,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_by_chance_is_seldom_waited_for() {
-        // While a flush waits or is written somebody comes by chance two times of five, as with 1,700 entries/s and 300 µs.
+    fn random_arrivals_rarely_cause_a_delay() {
+        // An append arrives during two of five commits, as with 1,700 entries/s and 300 µs per commit.
         let mut company = Company::default();
         let mut bits = 1_u64;
         let mut comes = || {
@@ -157,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn large_flushes_and_quick_disks_do_not_wait() {
+    fn large_commits_and_fast_disks_do_not_wait() {
         let mut company = Company::default();
         company.synced(16, 400);
         assert_eq!(company.wait(BYTES_MAX), None);

@@ -1,4 +1,4 @@
-//! Journal files by name: made of zeros, prepared, retired, used again.
+//! Names and lifecycle of journal files: zero-filled, prepared, retired, recycled.
 //!
 //! | name | what |
 //! |---|---|
@@ -6,13 +6,9 @@
 //! | `NNNNNNNN.spare` | written once from end to end, not in use; its header says so, or means nothing |
 //! | `*.tmp` | in the making; removed at start |
 //!
-//! A file is written with zeros from end to end before it gets a name that counts, so that no flush ever has to
-//! allocate: it can neither meet a full disk nor make the sync record new extents. A name is changed before the
-//! contents are, and the directory is synced between, so that whatever a crash leaves under `.jnl` is whole.
+//! A file is zero-filled before it is renamed into use, so a commit never allocates: it cannot hit a full disk, and its sync records no new extents. A retired file is renamed and the directory synced before its contents change, so every `.jnl` file left by a crash is intact.
 //!
-//! After a sync of the directory that failed, a change of a name may be seen and yet never last: the disk has given it up, and no later sync says so. The next
-//! power cut brings the old name back, for a file that may have had other uses since. So a file that is in no use says so itself: it is [marked](mark) once its
-//! name has changed, and a start marks all spare files anew. Recovery tells an old name by that, or by a header of another number and a nonce that
+//! After a failed directory sync, a rename may be visible but never become durable, and later syncs do not report that. The next power loss restores the old name of a file that may have been reused since. An unused file is therefore [marked](mark) in its header after the rename, and startup marks all spare files again. Recovery removes a stale name, which it recognizes by that mark, or by a header with a different number and a nonce also found under another name.
 //! another name has, too, and removes it.
 
 use super::format::{FIRST_FLUSH, FileHeader, NOT_IN_USE};
@@ -23,12 +19,12 @@ use std::{
     rc::Rc,
 };
 
-/// Whoever writes beside it waits no longer than for a write of so many bytes.
+/// Size of each zero-fill write, which bounds the delay for concurrent writers.
 const ZEROS_AT_ONCE: u64 = 256 << 10;
 
-/// A file that flushes may go to.
+/// An open live or prepared journal file.
 pub struct JournalFile<R: Rt> {
-    /// What its block 0 says.
+    /// The header in block 0.
     pub header: FileHeader,
     /// Its path.
     pub path: PathBuf,
@@ -36,16 +32,16 @@ pub struct JournalFile<R: Rt> {
     pub file: R::File,
 }
 
-/// What a name in the journal's directory stands for.
+/// Kind of a file in the journal directory, by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Name {
     /// A live or prepared file.
     Journal(u64),
     /// A file to be used again.
     Spare(u64),
-    /// A file in the making.
+    /// A partially created file.
     Unfinished,
-    /// Not ours.
+    /// An unrecognized file.
     Foreign,
 }
 
@@ -74,18 +70,18 @@ pub fn spare_path(dir: &Path, seq: u64) -> PathBuf {
     dir.join(spare_name(seq))
 }
 
-/// The name alone.
+/// Returns the name of a spare file without its directory.
 #[must_use]
 pub fn spare_name(seq: u64) -> String {
     format!("{seq:08}.spare")
 }
 
-/// Makes a spare file of zeros, and waits before each piece as long as `turn` does, which is told how many bytes are written. On an error nothing is left of it.
+/// Creates a zero-filled spare file. Awaits `throttle` with the bytes written so far before each write. Removes the file if writing fails.
 pub async fn make_spare<R: Rt>(rt: &R, dir: &Path, seq: u64, len: u64, turn: impl AsyncFn(u64)) -> Result<()> {
     let tmp = dir.join(format!("{seq:08}.tmp"));
     let made = write_zeros(rt, &tmp, len, turn).await;
     if let Err(error) = made {
-        // A full disk must not stay full on our account; if removing fails too, the next start removes it.
+        // Free the space in case the disk is full. If this fails too, the next startup removes the file.
         let _ = rt.remove(&tmp).await;
         return Err(error);
     }
@@ -111,7 +107,7 @@ async fn write_zeros<R: Rt>(rt: &R, path: &Path, len: u64, turn: impl AsyncFn(u6
     Ok(())
 }
 
-/// Gives a spare file a new life under `header.file_seq`: its header, then its name. Durable when this returns.
+/// Turns a spare file into journal file `header.file_seq`: writes the header, then renames. Durable on return.
 pub async fn prepare<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> Result<JournalFile<R>> {
     let from = spare_path(dir, spare);
     let file = rt.open(&from, Open::ReadWrite).await?;
@@ -128,7 +124,7 @@ pub async fn prepare<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) 
     Ok(JournalFile { header, path, file })
 }
 
-/// Says in a spare file that it is in no use, whatever name of it comes back. Durable when this returns.
+/// Marks a spare file's header as unused, in case an old name reappears. Durable on return.
 pub async fn mark<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> Result<()> {
     let file = rt.open(&spare_path(dir, spare), Open::ReadWrite).await?;
     let mut block = file.buf(BLOCK_BYTES);
@@ -140,7 +136,7 @@ pub async fn mark<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> 
     Ok(())
 }
 
-/// Takes a live file out of use: its name changes, then its header says so, too. Both last when this returns.
+/// Retires a live file: renames it, then marks its header as unused. Durable on return.
 pub async fn retire<R: Rt>(rt: &R, dir: &Path, file: Rc<JournalFile<R>>) -> Result<u64> {
     let header = file.header;
     let seq = header.file_seq;
@@ -153,7 +149,7 @@ pub async fn retire<R: Rt>(rt: &R, dir: &Path, file: Rc<JournalFile<R>>) -> Resu
     Ok(seq)
 }
 
-/// Bytes of a file of this length that flushes may fill.
+/// Returns the bytes available for commits in a file of this length.
 #[must_use]
 pub fn usable(file_len: u64) -> u64 {
     file_len.saturating_sub(FIRST_FLUSH)

@@ -1,5 +1,4 @@
-//! The bytes of a journal file: the header of a file, the header of a flush, and frames. Pure: no disk, no clock.
-//! All integers are little-endian unless a batch says otherwise.
+//! On-disk format of a journal file: file header, commit headers and frames. No I/O. Integers are little-endian, except inside record batches.
 //!
 //! ```text
 //! file      | block 0: file header | flush | flush | ... | old bytes of an earlier life, or zeros |
@@ -23,14 +22,9 @@
 //!   | len | head crc | kind | variant| zeros  | group | index | term | payload |
 //! ```
 //!
-//! `crc` is CRC-32 over the bytes before it. Payloads are covered by their sectors; the `head crc` of a frame covers its head alone
-//! (without itself). `stamp` is what all sectors of the flush end with. `prev crc` is the header crc of the flush before, over
-//! all files: the flushes are a chain.
+//! `crc` is the CRC-32 of the preceding bytes. Sector checksums cover the payloads; a frame's `head crc` covers only the rest of its head. Every sector of a commit ends with `stamp`. `prev crc` is the header CRC of the previous commit, which chains the commits across files.
 //!
-//! A flush header is valid only at its own `position` and with the `nonce` of its file's life. The nonce is drawn when
-//! a file is made or recycled, so neither old bytes nor a hostile payload can pose as a flush. A flush is begun only
-//! when the sync of the one before has returned: a valid header proves that **everything before it was synced**.
-//! An empty flush (no frames) is written after a quiet moment for that proof alone: it is the mark of the flush before.
+//! A commit header is valid only at its own `position` and with its file's `nonce`. The nonce is chosen randomly when a file is created or recycled, so neither stale data nor a malicious payload can pass as a commit. A commit starts only after the previous sync has returned, so a valid header proves that **everything before it was synced**. When the journal goes idle, an empty commit (a sync marker) provides that proof for the last one.
 //!
 //! Written by `writer`, read by `recovery` and `inspect`.
 
@@ -40,47 +34,47 @@ use millpond_runtime::{GroupId, Index, Offset, Term, codec::Reader, limits::BLOC
 
 /// The first bytes of a journal file.
 pub const FILE_MAGIC: [u8; 4] = *b"MPJ1";
-/// The first bytes of a flush.
+/// The first bytes of a commit.
 pub const FLUSH_MAGIC: [u8; 4] = *b"MPJF";
 /// The version of this layout.
 pub const VERSION: u32 = 1;
-/// The number of a file that is in no use, whatever its name says.
+/// The `file_seq` that marks a file as unused, regardless of its name.
 pub const NOT_IN_USE: u64 = 0;
 /// Length of a file header, in bytes. It has a block for itself.
 pub const FILE_HEADER_BYTES: usize = 64;
-/// Length of a flush header, in bytes.
+/// Length of a commit header, in bytes.
 pub const FLUSH_HEADER_BYTES: usize = 64;
 /// Length of a frame's head, in bytes.
 pub const FRAME_HEAD_BYTES: usize = 36;
-/// Position of the first flush of a file.
+/// Position of the first commit in a file.
 pub const FIRST_FLUSH: u64 = BLOCK_BYTES as u64;
 
-/// What block 0 of a journal file says.
+/// Header in block 0 of a journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHeader {
     /// The cluster that wrote it.
     pub cluster_id: u64,
     /// The node that wrote it.
     pub node_id: u64,
-    /// The journal home.
+    /// Number of the log directory.
     pub home: u16,
-    /// Its place among the journal's files, counted from 1; [`NOT_IN_USE`] if it has none.
+    /// Sequence number of the file, from 1; [`NOT_IN_USE`] for a spare file.
     pub file_seq: u64,
-    /// Random, drawn for this life of the file.
+    /// Random value chosen each time the file is created or recycled.
     pub nonce: u64,
     /// Length of the file, in bytes.
     pub file_len: u64,
 }
 
-/// Why bytes are not what they should be.
+/// An error decoding journal data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// Not our magic: nothing was written here, or it was destroyed.
+    /// Wrong magic: the position is unwritten or corrupt.
     #[error("no magic {expected:?}, found {found:?}")]
     Magic {
-        /// What should stand there.
+        /// The expected magic.
         expected: [u8; 4],
-        /// What does.
+        /// The bytes found.
         found: [u8; 4],
     },
     /// A version that this build cannot read.
@@ -94,15 +88,15 @@ pub enum FormatError {
     Crc {
         /// What the checksum covers.
         what: &'static str,
-        /// Over the bytes as they are.
+        /// Checksum of the bytes read.
         computed: u32,
-        /// As written.
+        /// Stored checksum.
         recorded: u32,
     },
-    /// A length or a field cannot be.
+    /// A length or field is invalid.
     #[error("{what}")]
     Shape {
-        /// What cannot be.
+        /// Description of the invalid value.
         what: String,
     },
 }
@@ -129,7 +123,7 @@ fn check_crc(what: &'static str, bytes: &[u8], recorded: u32) -> Result<(), Form
 }
 
 impl FileHeader {
-    /// The 64 bytes.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; FILE_HEADER_BYTES] {
         let mut bytes = [0; FILE_HEADER_BYTES];
@@ -175,33 +169,33 @@ impl FileHeader {
     }
 }
 
-/// What the first bytes of a flush say.
+/// Header at the start of a journal commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlushHeader {
     /// Frames in the body.
     pub frames: u32,
-    /// The nonce of the file's life.
+    /// Nonce of the file's current incarnation.
     pub nonce: u64,
-    /// Its place among the journal's flushes, counted from 1, over all files.
+    /// Sequence number of the commit, from 1 and across files.
     pub flush_seq: u64,
-    /// Where it stands in the file, in bytes.
+    /// Byte position in the file.
     pub position: u64,
     /// Length of the frames, in bytes, without padding.
     pub body_len: u32,
-    /// What its sectors end with: from 1 to 2^31 - 1.
+    /// Stamp that ends each of its sectors, from 1 to 2^31 - 1.
     pub stamp: u32,
-    /// The header crc of the flush before; 0 for the first.
+    /// Header CRC of the previous commit; 0 for the first.
     pub prev_crc: u32,
 }
 
 impl FlushHeader {
-    /// Length of the whole flush on disk, in bytes: whole blocks.
+    /// Returns the commit's on-disk length in bytes, a whole number of blocks.
     #[must_use]
     pub fn disk_len(&self) -> u64 {
         flush_disk_len(self.body_len as usize)
     }
 
-    /// The 64 bytes; the last four are the crc that the next flush calls `prev_crc`.
+    /// Encodes the header. The last four bytes are its CRC, the next commit's `prev_crc`.
     #[must_use]
     pub fn encode(&self) -> [u8; FLUSH_HEADER_BYTES] {
         let mut bytes = [0; FLUSH_HEADER_BYTES];
@@ -219,7 +213,7 @@ impl FlushHeader {
         bytes
     }
 
-    /// Reads a header, and its own crc. Whether it belongs here is for the caller to say: see [`FlushHeader::belongs`].
+    /// Decodes a header and returns it with its CRC. The caller must also check `belongs`.
     pub fn decode(bytes: &[u8]) -> Result<(Self, u32), FormatError> {
         check_magic(bytes, FLUSH_MAGIC)?;
         let mut r = Reader::new(bytes);
@@ -239,7 +233,7 @@ impl FlushHeader {
         Ok((header, crc))
     }
 
-    /// Whether it was written at `position` in this life of the file, and fits into it.
+    /// Whether the commit was written at `position` in this incarnation of the file and fits in it.
     #[must_use]
     pub fn belongs(&self, file: &FileHeader, position: u64) -> bool {
         self.nonce == file.nonce
@@ -247,34 +241,34 @@ impl FlushHeader {
             && position.checked_add(self.disk_len()).is_some_and(|end| end <= file.file_len)
     }
 
-    /// What its sectors have in common.
+    /// Returns the nonce and stamp shared by the commit's sectors.
     #[must_use]
     pub fn seal(&self) -> Seal {
         Seal { nonce: self.nonce, stamp: self.stamp }
     }
 }
 
-/// Length on disk, in bytes, of a flush with `body_len` bytes of frames.
+/// Returns the on-disk length, in bytes, of a commit with `body_len` bytes of frames.
 #[must_use]
 pub fn flush_disk_len(body_len: usize) -> u64 {
     millpond_runtime::limits::block_up(sector::sectors_len(FLUSH_HEADER_BYTES + body_len) as u64)
 }
 
-/// What a frame is. The number is what lies on disk.
+/// Type of a frame; all but `Entry` are control frames. The discriminant is stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
     /// An entry of a group's log; the variant says which [`crate::EntryKind`]. A batch's base offset is in the batch.
     Entry = 1,
-    /// A group came into being. Payload: its settings.
+    /// A group was created. Payload: its settings.
     GroupCreate = 2,
     /// A group's settings changed. Payload: the settings.
     GroupAlter = 3,
-    /// A group is gone.
+    /// A group was dropped.
     GroupDrop = 4,
-    /// A group's log starts later. Payload: the start offset.
+    /// A group's log start offset advanced. Payload: the new offset and flush position.
     Trim = 5,
-    /// A group's entries up to `index` are in synced segments. Payload: [`Settled`].
+    /// A group's entries up to `index` are in synced segments. Payload: `Flushed`.
     Settled = 6,
     /// A group as it was when the file began. Payload: see `checkpoint`.
     CheckpointGroup = 7,
@@ -282,13 +276,13 @@ pub enum FrameKind {
     CheckpointEnd = 8,
     /// A replica's hard state changed. Payload: [`crate::HardState`].
     Hard = 9,
-    /// A replica's newest entries are gone. Payload: [`crate::replica::Truncation`].
+    /// A replica's log was truncated. Payload: [`crate::replica::Truncation`].
     Truncate = 10,
     /// A replica's members changed. Payload: [`crate::Members`].
     Members = 11,
-    /// A group that was alone is a replica from here on. Payload: [`crate::Members`].
+    /// An unreplicated group became a replica. Payload: [`crate::Members`].
     Replicate = 12,
-    /// A snapshot took the place of all that a replica had. Payload: the group as it is from then on, as in a checkpoint.
+    /// A snapshot replaced a replica's state. Payload: the new state, encoded as in a checkpoint.
     Install = 13,
 }
 
@@ -316,20 +310,20 @@ impl FrameKind {
 /// The head of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHead {
-    /// What the payload is.
+    /// Payload type.
     pub kind: FrameKind,
     /// For an entry, its kind; for a group that is created, 1 if it is a replica; else 0.
     pub variant: u8,
-    /// The group it speaks of.
+    /// The group that the frame belongs to.
     pub group: GroupId,
-    /// The entry's index; for notes, the index that they speak of, or 0.
+    /// The entry's index; for a control frame, the index it refers to, or 0.
     pub index: Index,
     /// The entry's term, or 0.
     pub term: Term,
 }
 
 impl FrameHead {
-    /// Of a note about a group, which speaks of no entry.
+    /// Returns the head of a control frame that refers to no entry.
     #[must_use]
     pub fn note(kind: FrameKind, group: GroupId) -> Self {
         Self { kind, variant: 0, group, index: Index(0), term: Term(0) }
@@ -380,7 +374,7 @@ pub struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    /// Over the frames' bytes of one flush.
+    /// Iterates over the body of one commit.
     #[must_use]
     pub fn new(body: &'a [u8]) -> Self {
         Self { body, at: 0 }
@@ -423,7 +417,7 @@ impl<'a> Iterator for Frames<'a> {
     }
 }
 
-/// Where a group's settled entries end: in which segment, and at which byte of it.
+/// Segment and byte position at which a group's flushed entries end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentMark {
     /// Base offset in the segment's name.
@@ -434,21 +428,21 @@ pub struct SegmentMark {
     pub position: u64,
 }
 
-/// What a group's segments hold.
+/// Flush position of a group: the end of the data in its segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
-    /// The last settled entry.
+    /// The last flushed entry.
     pub index: Index,
     /// Its term.
     pub term: Term,
     /// The offset after its last record.
     pub next_offset: Offset,
-    /// The segment that grows; `None` until there is one, and after everything was trimmed.
+    /// The active segment; `None` before the first flush and after everything was trimmed.
     pub segment: Option<SegmentMark>,
 }
 
 impl Settled {
-    /// Appends the bytes that [`Settled::decode`] reads.
+    /// Encodes the flush position.
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.index.0);
         out.put_u64_le(self.term.0);
@@ -461,7 +455,7 @@ impl Settled {
         }
     }
 
-    /// Reads what [`Settled::encode`] wrote.
+    /// Decodes a flush position.
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
         let (index, term, next_offset) = (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?));
         let segment = match r.u8()? {

@@ -1,5 +1,4 @@
-//! A flush in the making: frames go straight into the memory that the disk will read, sector by sector, and are hashed as they
-//! come.
+//! Assembles a journal commit. Frames are copied directly into the I/O buffer, and each sector is checksummed as it fills.
 
 use super::{
     format::{FLUSH_HEADER_BYTES, FRAME_HEAD_BYTES, FlushHeader, FrameHead, flush_disk_len},
@@ -8,7 +7,7 @@ use super::{
 use crate::lsn::Lsn;
 use millpond_runtime::{GroupId, Index, IoBuf, Offset};
 
-/// How far a group's log will be synced once the flush is.
+/// Position up to which a group's log is synced once the commit completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Touched {
     /// The group.
@@ -17,36 +16,36 @@ pub(crate) struct Touched {
     pub(crate) index: Index,
     /// The offset after it.
     pub(crate) end: Offset,
-    /// See [`crate::group::Group::life`].
+    /// The group's incarnation (truncation count) at the time of the append.
     pub(crate) life: u32,
 }
 
-/// What becomes true once the flush is synced.
+/// State change to apply once the commit is synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// Entries up to the index are settled, and it is known that they are, in a segment of this base offset.
+    /// Entries up to the index are flushed; the offset is the base of the active segment.
     Settled(GroupId, Index, Offset),
-    /// Entries before the offset are gone.
+    /// Entries before the offset are trimmed.
     Trimmed(GroupId, Offset),
-    /// The group is gone.
+    /// The group is dropped.
     Dropped(GroupId),
-    /// Entries that begin in this journal file are gone, and it is known that they are.
+    /// A truncation is durable; unpins this journal file.
     Truncated(u64),
-    /// A snapshot has taken the place of what was there, of which the oldest that was not settled lies in the journal file, if there was any.
+    /// A snapshot is installed; unpins the journal file of the oldest replaced unflushed entry, if any.
     Installed(GroupId, Option<u64>),
     /// The checkpoint of this journal file is complete.
     Checkpointed(u64),
 }
 
-/// See the module. `B` is the disk's memory.
+/// Frames collected for one journal commit. `B` is the I/O buffer type.
 pub(crate) struct Gather<B> {
     buf: B,
     seal: Seal,
     frames: u32,
     body_len: usize,
-    /// The file it goes to.
+    /// Target file.
     pub(crate) file_seq: u64,
-    /// Where it goes, in bytes.
+    /// Byte position in the target file.
     pub(crate) position: u64,
     /// The last frame in it.
     pub(crate) last_lsn: Lsn,
@@ -54,14 +53,14 @@ pub(crate) struct Gather<B> {
     pub(crate) entry_bytes: usize,
     /// Entries in it.
     pub(crate) entries: u64,
-    /// Groups whose logs it makes longer.
+    /// Groups with entries in the batch.
     pub(crate) touched: Vec<Touched>,
-    /// What becomes true with it, in order.
+    /// Changes to apply after the sync, in order.
     pub(crate) then: Vec<Then>,
 }
 
 impl<B: IoBuf> Gather<B> {
-    /// Starts one. `buf` is empty; it goes to `position` of this file.
+    /// Starts a batch at `position` of file `file_seq`. `buf` must be empty.
     pub(crate) fn new(mut buf: B, seal: Seal, file_seq: u64, position: u64, last_lsn: Lsn) -> Self {
         buf.put_zeros(FLUSH_HEADER_BYTES);
         Self {
@@ -94,13 +93,13 @@ impl<B: IoBuf> Gather<B> {
         flush_disk_len(self.body_len() + FRAME_HEAD_BYTES + payload_len)
     }
 
-    /// Memory for `capacity` bytes, where what is there moves to.
+    /// Moves the contents into a larger buffer.
     pub(crate) fn grow(&mut self, mut larger: B) {
         larger.put(self.buf.filled());
         self.buf = larger;
     }
 
-    /// Bytes that its memory can take.
+    /// Returns the buffer capacity in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.buf.capacity()
     }
@@ -115,7 +114,7 @@ impl<B: IoBuf> Gather<B> {
         self.last_lsn = lsn;
     }
 
-    /// Notes that a group's log ends here now. `slot` is where the same gather noted it before, if it did.
+    /// Records a group's new log end and returns its slot. `slot` is the group's existing slot in this batch, if any.
     pub(crate) fn touch(&mut self, touched: Touched, slot: Option<usize>) -> usize {
         match slot.and_then(|slot| self.touched.get_mut(slot)) {
             Some(earlier) => *earlier = touched,
@@ -131,7 +130,7 @@ impl<B: IoBuf> Gather<B> {
             self.buf.put(now);
             if now.len() == room {
                 self.buf.put_zeros(SECTOR_BYTES - CONTENT_BYTES);
-                // The first one is closed last, with the header in it.
+                // The first sector holds the header and is closed last.
                 let at = self.buf.len() - SECTOR_BYTES;
                 if at > 0 {
                     self.close_sector(at);
@@ -146,7 +145,7 @@ impl<B: IoBuf> Gather<B> {
         seal.close(self.position + at as u64, &mut self.buf.filled()[at..at + SECTOR_BYTES]);
     }
 
-    /// Writes the header and the padding: the memory is ready for the disk. The number is the header's crc.
+    /// Adds the header and padding. Returns the buffer to write and the header CRC.
     pub(crate) fn finish(mut self, flush_seq: u64, prev_crc: u32) -> (B, u32) {
         let header = FlushHeader {
             frames: self.frames,

@@ -1,23 +1,21 @@
-//! What fits where in the journal's files. Pure.
+//! Space accounting for journal files. No I/O.
 //!
-//! Entries leave a reserve at the end of all capacity to notes, and notes in general leave half of it to those that help
-//! to empty the journal (settled, dropped, retention): a journal that is full can always be emptied. Should even that be used up,
-//! a file more than configured is made, which neither entries nor other notes may touch.
+//! Entries leave a reserve for control frames. Ordinary control frames leave half of it for those that reclaim journal space (flush, drop, retention), so a full journal can always be drained. If that is exhausted too, one file beyond the configured maximum is created, for reclaiming frames only.
 
 use super::format::FIRST_FLUSH;
 
-/// Who asks for room.
+/// Priority of a frame when journal space is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// Data: leaves the reserve alone.
+    /// Data; may not use the reserve.
     Entry,
-    /// A note: leaves half of the reserve alone.
+    /// A control frame; may use half of the reserve.
     Note,
-    /// A note that helps to empty the journal: may use everything.
+    /// A control frame that frees journal space; may use all space.
     Relief,
 }
 
-/// Where a flush fits.
+/// Placement of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
     /// In the file that is being written.
@@ -28,18 +26,18 @@ pub(crate) enum Fit {
     No,
 }
 
-/// The room that is left, in bytes.
+/// Remaining journal space, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Where the next flush begins in the file that is being written.
+    /// Position of the next commit in the current file.
     pub(crate) position: u64,
     /// The length of that file.
     pub(crate) file_len: u64,
-    /// What the prepared files can take, less their checkpoints.
+    /// Capacity of the prepared files, minus their checkpoints.
     pub(crate) prepared: u64,
-    /// What entries leave to notes.
+    /// Space reserved for control frames.
     pub(crate) reserve: u64,
-    /// What only relief may use: files beyond the configured number.
+    /// Space in files beyond the configured maximum, for `Class::Reclaim` only.
     pub(crate) extra: u64,
 }
 
@@ -49,7 +47,7 @@ impl Layout {
         self.file_len.saturating_sub(self.position) + self.prepared
     }
 
-    /// What a flush of this class must leave.
+    /// Returns the bytes that a commit of this class must leave free.
     fn must_leave(&self, class: Class) -> u64 {
         match class {
             Class::Entry => self.reserve + self.extra,
@@ -58,14 +56,14 @@ impl Layout {
         }
     }
 
-    /// Whether a flush of `len` bytes fits at `position` of the file that is being written.
+    /// Whether a commit of `len` bytes fits at `position` of the current file.
     pub(crate) fn fits_at(&self, position: u64, len: u64, class: Class) -> bool {
         let end = position + len;
         let left = self.file_len.saturating_sub(end) + self.prepared;
         end <= self.file_len && left >= self.must_leave(class)
     }
 
-    /// Where a flush of `len` bytes goes.
+    /// Chooses the file for a commit of `len` bytes.
     pub(crate) fn fit(&self, len: u64, class: Class) -> Fit {
         if self.fits_at(self.position, len, class) {
             Fit::Here

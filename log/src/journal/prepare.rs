@@ -1,7 +1,6 @@
-//! Journal files ahead of need: the oldest go out of use once nothing in them is needed, and come back as the next.
+//! Prepares journal files in advance and recycles the oldest once their contents are no longer needed.
 //!
-//! A file that is made is as much work for the disk as thousands of acks, and is not needed for a while: its zeros are written in step with what goes to the file
-//! before it, or slowly, so that writers beside it wait little longer. If there is no room without it, it is made at once.
+//! Zero-filling a new file costs as much I/O as thousands of commits and is rarely urgent. It is throttled to a low rate or to the fill rate of the current file, to limit its effect on write latency. The throttle is lifted when the journal is out of space.
 
 use super::{
     Journal,
@@ -12,19 +11,19 @@ use crate::{error::Result, home::Home};
 use millpond_runtime::{Nanos, Rt, limits::block_up};
 use std::{rc::Rc, time::Duration};
 
-/// Prepared files that wait behind the one that is being written.
+/// Number of prepared files to keep ready.
 const PREPARED_TARGET: usize = 1;
-/// A file is made in step with this, in bytes per second...
+/// Base zero-fill rate, in bytes per second.
 const MAKE_BYTES_PER_SECOND: u64 = 32 << 20;
-/// ...or with so many times what has gone to the file that is being written, whichever is more.
+/// Zero-filling may exceed the base rate up to this multiple of the bytes in the current file.
 const MAKE_TIMES: u64 = 4;
-/// How often one looks meanwhile whether it has become urgent.
+/// Interval at which a throttled zero-fill checks whether it has become urgent.
 const MAKE_LOOK: Duration = Duration::from_millis(10);
-/// After a full disk, how long until the next try.
+/// Retry delay after a disk-full error.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl<R: Rt> Journal<R> {
-    /// A live file's checkpoint is complete and synced.
+    /// Records that a live file's checkpoint is complete and synced.
     pub(crate) fn checkpointed(&self, file_seq: u64) {
         let mut state = self.state.borrow_mut();
         if let Some(live) = state.live.iter_mut().find(|live| live.file.header.file_seq == file_seq) {
@@ -34,8 +33,7 @@ impl<R: Rt> Journal<R> {
         self.files.notify_one();
     }
 
-    /// The oldest live file, if nothing needs it: all of its entries are settled or gone, and recovery can begin with
-    /// a later file.
+    /// Takes the oldest live file if all its entries are flushed or removed and recovery can start from a later file.
     fn take_free(&self, needed: Option<u64>) -> Option<Rc<JournalFile<R>>> {
         let mut state = self.state.borrow_mut();
         let seq = state.live.front()?.file.header.file_seq;
@@ -49,7 +47,7 @@ impl<R: Rt> Journal<R> {
     /// Whether another file is to be prepared, and where from.
     fn wanted(&self) -> Want {
         let state = self.state.borrow();
-        // A journal that can hardly take notes gets a file more, or it could never be emptied.
+        // Allow an extra file when space for control frames runs out; otherwise the journal could never be drained.
         let starved = state.prepared.is_empty() && state.file_len - state.position < self.config.control_reserve_bytes() / 2;
         if state.prepared.len() >= PREPARED_TARGET {
             Want::Nothing
@@ -86,7 +84,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     }
 }
 
-/// One change; false if there was none to make.
+/// Retires or prepares one file. Returns false if there was nothing to do.
 async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
     let journal = &home.journal;
     let needed = home.groups.borrow().needed_file();
@@ -98,7 +96,7 @@ async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
         if keep {
             journal.state.borrow_mut().spares.insert(seq);
         } else {
-            // A spare file that was made under the same number, and not used since a disk was full, has just been replaced.
+            // The rename replaced any spare file of the same number left by a disk-full error.
             journal.state.borrow_mut().spares.remove(&seq);
             home.store.handles().trash().take_all(&journal.dir, [file::spare_name(seq)]).await?;
         }
@@ -112,7 +110,7 @@ async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
         }
         Want::Make { extra } => {
             let seq = journal.state.borrow().next_file_seq;
-            // The disk's reserve is there for emptying the journal, too.
+            // The disk reserve may be used to drain the journal.
             let reserve = if extra { 0 } else { journal.config.disk_reserve_bytes };
             home.refuse_if_short(block_up(journal.config.journal_file_bytes), reserve).await?;
             let began = home.rt.mono();
@@ -129,7 +127,7 @@ async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
     Ok(true)
 }
 
-/// Waits until so many bytes of a file that is being made since `began` are no longer ahead of their time.
+/// Waits until the zero-fill started at `began`, with `made` bytes written, is within its rate limit.
 async fn in_step<R: Rt>(home: &Home<R>, began: Nanos, made: u64) {
     loop {
         let (passed, written) = (home.rt.mono() - began, home.journal.state.borrow().position);

@@ -1,10 +1,8 @@
-//! What a start makes of the journal's directory. Reads, decides with [`super::walk`], changes nothing but names:
-//! unfinished files go, and old names that a power cut has brought back ([`super::file`]). A torn flush is cut by [`defuse`], whose steps leave it torn until it is gone, so recovery can crash
-//! anywhere and be run again.
+//! Journal recovery at startup.
 //!
-//! The live files are a contiguous run of numbers, and each begins with a complete checkpoint; number 1 may hold nothing at all,
-//! if the journal was never synced, and the last one is given up if its checkpoint was cut short. Flush numbers run on from file to file; the journal ends where the next number is
-//! not found and nothing later proves that it once was there.
+//! Reads the files and classifies their commits with [`super::walk`]. Changes only file names: it removes unfinished files and stale names restored by a power loss ([`super::file`]). `invalidate_torn` then discards a torn commit. The commit stays recognizably torn until it is erased, so recovery can crash at any point and run again.
+//!
+//! Live files have consecutive numbers and each begins with a complete checkpoint. File 1 may be empty if the journal was never synced, and the last file is discarded if its checkpoint is incomplete. Commit numbers continue across files. The journal ends where the next number is missing and no later commit proves that it was synced.
 
 use super::{
     file::{JournalFile, Name, journal_path, parse_name, retire, spare_path},
@@ -24,31 +22,31 @@ use std::{collections::BTreeSet, ops::Range, path::Path, rc::Rc};
 /// Bytes read at once while walking and scanning.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// Everything that was found.
+/// Result of journal recovery.
 pub struct Found<R: Rt> {
-    /// Files that hold flushes, oldest first, and whether their checkpoint is complete.
+    /// Files that hold commits, oldest first, each with whether its checkpoint is complete.
     pub live: Vec<(Rc<JournalFile<R>>, bool)>,
-    /// Files behind them that hold none.
+    /// Later files without commits.
     pub prepared: Vec<Rc<JournalFile<R>>>,
     /// Files to be used again.
     pub spares: BTreeSet<u64>,
-    /// Where the next flush goes in the last live file.
+    /// Position of the next commit in the last live file.
     pub position: u64,
-    /// What it follows.
+    /// Sequence number and previous CRC for the next commit.
     pub chain: Chain,
     /// The groups, before their last checks.
     pub replay: Replay,
-    /// A flush that was cut.
+    /// The torn commit at the end, if any.
     pub torn: Option<TornTail>,
-    /// The last file was given up.
+    /// Whether the last file was discarded for an incomplete checkpoint.
     pub gave_up_file: bool,
-    /// Flushes read.
+    /// Commits read.
     pub flushes: u64,
     /// Bytes read.
     pub bytes: u64,
 }
 
-/// A file, with the piece of it that was read last.
+/// A file with a read buffer.
 struct Windowed<'a, R: Rt> {
     file: &'a JournalFile<R>,
     at: u64,
@@ -92,7 +90,7 @@ impl<'a, R: Rt> Windowed<'a, R> {
 struct End {
     file: usize,
     position: u64,
-    /// A flush with a good header and with sectors that were never written; without one, there is no flush of ours.
+    /// Header of a torn commit at this position; `None` if there is no commit.
     suspect: Option<FlushHeader>,
 }
 
@@ -137,11 +135,12 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Fo
     Ok(found)
 }
 
-/// The power went while the last file's checkpoint was written, so nothing else is in it. It is given up, and those prepared behind
-/// it: going on in it would leave a file that recovery cannot begin with. The journal ends where it did `before`.
+/// Retires the last file, whose checkpoint was interrupted by a crash, and the prepared files after it.
+///
+/// The file holds nothing else, and recovery could never start from it. The journal end is reset to `before`.
 async fn give_up_last<R: Rt>(rt: &R, dir: &Path, found: &mut Found<R>, before: (u64, Chain)) -> Result<()> {
     let last = found.live.pop().map(|(file, _)| file);
-    // From the newest on: whatever a crash leaves is a run without a hole.
+    // Newest first, so that a crash leaves no gap in the file numbers.
     for file in last.into_iter().chain(found.prepared.drain(..)).collect::<Vec<_>>().into_iter().rev() {
         found.spares.insert(retire(rt, dir, file).await?);
     }
@@ -150,14 +149,14 @@ async fn give_up_last<R: Rt>(rt: &R, dir: &Path, found: &mut Found<R>, before: (
     Ok(())
 }
 
-/// Makes a cut flush look like no flush at all, for two reasons. The next one may find no room in its place and go to another file: then
-/// it must not seem to prove that this one was synced. And what is written over it may be torn inside a sector: see
-/// [`super::sector`]. That is why its stamps go first, and its head after that is synced.
+/// Erases a torn commit.
+///
+/// Otherwise the next commit, if it goes to another file, would seem to prove that the torn one was synced. Also, an overwrite may itself tear inside a sector (see [`super::sector`]), so the stamps are cleared and synced before the header is erased.
 pub async fn defuse<R: Rt>(found: &Found<R>) -> Result<()> {
     let Some(torn) = &found.torn else { return Ok(()) };
     let mut files = found.live.iter().map(|(file, _)| file).chain(&found.prepared);
     let Some(file) = files.find(|file| file.path == torn.file) else {
-        // Its file was given up.
+        // The file was discarded.
         return Ok(());
     };
     let bytes = file.file.read_at(torn.position, torn.len as usize).await?;
@@ -175,7 +174,7 @@ pub async fn defuse<R: Rt>(found: &Found<R>) -> Result<()> {
     Ok(())
 }
 
-/// Accepts flush after flush, file after file. Where that ended, and where it stood before the last file that holds any.
+/// Replays the commits of all files. Returns the end, and the position and chain before the last non-empty file.
 async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut Found<R>) -> Result<(End, (u64, Chain))> {
     let mut i = 0;
     let mut before_last = (found.position, found.chain);
@@ -204,7 +203,7 @@ async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut Found<R>) -
     }
 }
 
-/// Accepts the flushes of one file. Where it ended, and the flush that it ended at, if its header is good.
+/// Replays the commits of one file. Returns the end position and the header of a torn commit there, if any.
 async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut Found<R>) -> Result<(u64, Option<FlushHeader>)> {
     let file = window.file;
     let mut position = FIRST_FLUSH;
@@ -243,7 +242,7 @@ async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut Found<R>) -> Resu
     Ok((position, None))
 }
 
-/// Looks for anything later than where the walk ended: then that place was synced once, and is corrupt now.
+/// Fails if a later commit exists past the apparent end, which means that synced data is corrupt.
 async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Chain) -> Result<()> {
     let ended = &files[end.file];
     for (i, file) in files.iter().enumerate().skip(end.file) {
@@ -273,7 +272,7 @@ async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Ch
                         ),
                     ),
                     None if i == end.file => missing(ended, end.position, chain, &file.path, proof.position),
-                    // A later file holds flushes, so it once began with one.
+                    // A later file holds commits, so the next file's first commit is missing.
                     None => missing(&files[end.file + 1], FIRST_FLUSH, chain, &file.path, proof.position),
                 });
             }
@@ -302,7 +301,7 @@ fn senseless<R: Rt>(file: &JournalFile<R>, position: u64, len: u64, error: &Form
     corrupt(&file.path, position, len, format!("checksums are right, but {error}"))
 }
 
-/// The number of the first flush of the oldest file.
+/// Returns the sequence number of the first commit in the oldest file.
 async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
     let mut window = Windowed::new(base);
     let block = window.at(FIRST_FLUSH, BLOCK_BYTES).await?;
@@ -313,7 +312,7 @@ async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
     }
 }
 
-/// Opens the files, which are a run. Old names that have come back are not among them, and go.
+/// Opens the journal files, removes stale names and checks that the numbers are consecutive.
 async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64>, config: &LogConfig) -> Result<Vec<Rc<JournalFile<R>>>> {
     let (mut files, mut others) = (Vec::new(), Vec::new());
     for &seq in seqs {
@@ -344,7 +343,7 @@ async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64
     Ok(files)
 }
 
-/// Whether a spare file has this nonce: it was to become the file of that number, or was that.
+/// Whether a spare file has this nonce, because it was being prepared or has been retired.
 async fn is_spare<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, nonce: u64) -> Result<bool> {
     for &spare in spares {
         let file = rt.open(&spare_path(dir, spare), Open::Read).await?;

@@ -1,8 +1,6 @@
-//! Frames back to groups. Pure.
+//! Rebuilds group state from journal frames. No I/O.
 //!
-//! Recovery hands in the frames of all live files in order. The checkpoint of the oldest file is the ground; whatever
-//! the frames say must follow from it: an entry that leaves a gap or a note about a group that never was is damage that
-//! no checksum saw, and is reported as such.
+//! Recovery passes in the frames of all live files in order, starting with the checkpoint of the oldest. An inconsistent frame, such as an index gap or an unknown group, is reported as corruption that the checksums missed.
 
 use super::{
     checkpoint::{decode_config, decode_group, encode_group},
@@ -20,7 +18,7 @@ use millpond_batch::Header;
 use millpond_runtime::{GroupId, Offset, codec::Reader};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// State of a journal replay.
 #[derive(Debug, Default)]
 pub struct Replay {
     /// The groups as far as read.
@@ -38,7 +36,7 @@ fn shape<T>(what: String) -> Result<T, FormatError> {
 }
 
 impl Replay {
-    /// The frames that follow are of this file; `is_base` if it is the oldest.
+    /// Starts a file; `is_base` is set for the oldest one.
     pub fn begin_file(&mut self, file_seq: u64, is_base: bool) {
         self.file_seq = file_seq;
         self.is_base = is_base;
@@ -143,7 +141,7 @@ impl Replay {
         Ok(())
     }
 
-    /// A later checkpoint must say what the frames before it have led to.
+    /// Checks that a later checkpoint matches the replayed state.
     fn compare(&self, read: &Group) -> Result<(), FormatError> {
         let bytes = |group: &Group| {
             let mut group = Group { producers: Default::default(), tail: Default::default(), ..group_facts(group) };
@@ -159,7 +157,7 @@ impl Replay {
         }
     }
 
-    /// Everything is read: what is left must be whole. Returns the groups.
+    /// Checks that no entries are missing and returns the groups.
     pub fn finish(self) -> Result<BTreeMap<GroupId, Group>, FormatError> {
         let mut groups = self.groups;
         for group in groups.values_mut() {
@@ -185,7 +183,7 @@ impl Replay {
     }
 }
 
-/// The entry that follows the group's last.
+/// Validates an entry frame and appends it to the group.
 fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(), FormatError> {
     let head = frame.head;
     if let Some(replica) = &group.replica
@@ -212,7 +210,7 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
     Ok(())
 }
 
-/// A group without what is large.
+/// Copies a group without its tail and producers.
 fn group_facts(group: &Group) -> Group {
     Group {
         start_offset: group.start_offset,

@@ -1,9 +1,9 @@
-//! Who waits for which sync. Wakers are woken in the order of their places; a waiter that goes away leaves nothing.
+//! Tasks waiting for a journal sync. They wake in LSN order; a cancelled waiter is removed.
 
 use crate::lsn::Lsn;
 use std::{collections::BTreeMap, task::Waker};
 
-/// See the module.
+/// Wakers ordered by the LSN they wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     waiting: BTreeMap<(Lsn, u64), Waker>,
@@ -11,7 +11,7 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    /// Waits for `lsn` with `waker`; the ticket renews or withdraws it.
+    /// Registers `waker` for `lsn`. Returns a ticket to update or withdraw the registration.
     pub(crate) fn register(&mut self, lsn: Lsn, ticket: Option<u64>, waker: &Waker) -> u64 {
         let ticket = ticket.unwrap_or_else(|| {
             self.next_ticket += 1;
@@ -22,18 +22,18 @@ impl Waiters {
         ticket
     }
 
-    /// Waits no more.
+    /// Cancels a registration.
     pub(crate) fn withdraw(&mut self, lsn: Lsn, ticket: u64) {
         self.waiting.remove(&(lsn, ticket));
     }
 
-    /// Everybody who waits for something up to `lsn`, in order. To be woken outside of any borrow.
+    /// Removes the wakers for LSNs up to `lsn`, in order. Wake them outside any borrow.
     pub(crate) fn take(&mut self, lsn: Lsn) -> impl Iterator<Item = Waker> + use<> {
         let later = self.waiting.split_off(&(lsn.next(), 0));
         std::mem::replace(&mut self.waiting, later).into_values()
     }
 
-    /// Everybody.
+    /// Removes all wakers.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
         std::mem::take(&mut self.waiting).into_values()
     }

@@ -1,7 +1,6 @@
-//! Tells a torn tail from a rotten one. Pure: bytes in, verdicts out.
+//! Distinguishes a torn journal tail from corruption. No I/O.
 //!
-//! Two things tell. A sector says whether it was written to its end, see [`super::sector`]; and a flush is begun only when
-//! the sync of the one before has returned, so that a valid flush header proves that everything before it had been synced.
+//! Two facts decide. Each sector shows whether it was fully written (see [`super::sector`]). And a commit starts only after the previous sync has returned, so a valid commit header proves that everything before it was synced.
 //!
 //! | found at the expected place | anything valid and later | verdict |
 //! |---|---|---|
@@ -14,8 +13,7 @@
 //! | any of these | a header that was written, and is not what was written | **corrupt** |
 //! | a valid header with a later number | (itself) | **corrupt**: flushes between are missing |
 //!
-//! "Later" is a valid header in its own place, of this life of the file, with a higher flush number: in the rest of the
-//! file or in any later file. An older number is what an earlier crash had cut, and says nothing.
+//! "Later" means a valid header with the right position and nonce and a higher commit number, in the rest of the file or any later file. A lower number is a remnant of an earlier crash and proves nothing.
 
 use super::{
     format::{FLUSH_HEADER_BYTES, FileHeader, FlushHeader, FormatError, Frames},
@@ -23,33 +21,33 @@ use super::{
 };
 use millpond_runtime::limits::BLOCK_BYTES;
 
-/// What the next flush must say.
+/// Expected values of the next commit header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
     /// Its number.
     pub next_seq: u64,
-    /// The header crc of the flush before it; `None` at the start of the oldest file, whose predecessor is gone.
+    /// Header CRC of the previous commit; `None` at the start of the oldest file.
     pub prev_crc: Option<u32>,
 }
 
-/// What stands where a flush may begin.
+/// Classification of a block at which a commit may begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Look {
-    /// The flush that was expected, with its header's crc. The body is still to be checked.
+    /// The expected commit, with its header CRC. The body is not yet checked.
     Expected(FlushHeader, u32),
-    /// A flush of a higher number: the expected one is missing, though it was synced.
+    /// A commit with a higher number: the expected one was synced and is missing.
     Later(FlushHeader),
-    /// A flush of the expected number that does not follow the one before.
+    /// A commit with the expected number but the wrong `prev_crc`.
     Unchained(FlushHeader),
-    /// A header was written here, and is not what was written.
+    /// A fully written but invalid header.
     Rotten(FormatError),
-    /// What an earlier crash had cut.
+    /// A commit discarded after an earlier crash.
     Stale(FlushHeader),
-    /// No flush of this life of the file.
+    /// No commit of this incarnation of the file.
     Nothing(FormatError),
 }
 
-/// Looks at the first bytes of a block at `position`.
+/// Classifies the block at `position`.
 #[must_use]
 pub fn look(block: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Look {
     let (header, crc) = match FlushHeader::decode(block) {
@@ -71,24 +69,24 @@ pub fn look(block: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Lo
     }
 }
 
-/// What is wrong with the body of a flush whose header is good.
+/// Defect in the body of a commit with a valid header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Some sectors were never written to their end: the first one, in bytes of the file.
+    /// Some sectors were not fully written.
     Torn {
-        /// Byte of the file.
+        /// File position of the first such sector.
         position: u64,
     },
-    /// A sector was written and is not what was written.
+    /// A fully written sector has a bad checksum.
     Rotten {
         /// Byte of the file where the sector begins.
         position: u64,
     },
-    /// Every sector is as it was written, and what they say makes no sense.
+    /// All checksums match, but the frames are invalid.
     Senseless(FormatError),
 }
 
-/// Appends the frames' bytes of a flush to `body`, after a look at each of its sectors. What `flush` lacks counts as unwritten.
+/// Checks each sector of a commit and appends its frames to `body`. Sectors missing from `commit` count as unwritten.
 pub fn read_body(header: &FlushHeader, flush: &[u8], body: &mut Vec<u8>) -> Result<(), Fault> {
     let mut torn = None;
     let len = header.disk_len() as usize;
@@ -97,7 +95,7 @@ pub fn read_body(header: &FlushHeader, flush: &[u8], body: &mut Vec<u8>) -> Resu
         let seal = if at == 0 { header.seal().head() } else { header.seal() };
         match flush.get(at..at + SECTOR_BYTES).map_or(State::Unwritten, |sector| seal.check(position, sector)) {
             State::Good => {}
-            // Never a tear on doubt: rot counts even if the sync may not have ended.
+            // Report corruption even if the commit may never have been synced.
             State::Rotten => return Err(Fault::Rotten { position }),
             State::Unwritten => _ = torn.get_or_insert(position),
         }
@@ -117,17 +115,16 @@ pub fn read_body(header: &FlushHeader, flush: &[u8], body: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-/// What says that the place where a walk ended was synced once.
+/// Evidence that the position where the scan ended had been synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// A flush with a later number.
+    /// A commit with a higher number.
     Later(FlushHeader),
-    /// The head of a flush, at this byte of the file, that was written to its end and cannot be read any more. It is no part of
-    /// what an earlier crash had cut: that has lost its stamps, see [`super::sector::disarm`].
+    /// A fully written but undecodable commit header at this file position. It cannot be left from an earlier torn commit, whose stamps were cleared.
     Rotten(u64, FormatError),
 }
 
-/// The first proof in `bytes` (whole blocks from `position` on) that flushes from `chain.next_seq` on were synced.
+/// Searches `bytes`, whole blocks from `position`, for evidence that commit `chain.next_seq` was synced.
 #[must_use]
 pub fn find_proof(bytes: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Option<Proof> {
     bytes.chunks(BLOCK_BYTES).zip((position..).step_by(BLOCK_BYTES)).find_map(|(block, at)| match look(block, file, at, chain) {

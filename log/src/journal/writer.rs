@@ -1,8 +1,6 @@
-//! Group commit: one task writes what all groups have gathered, one flush at a time, each with one sync.
+//! Group commit: one task writes the appends of all groups, one batch and one sync at a time.
 //!
-//! The next flush gathers while one is under way. When a sync returns, in this order: accounts, callbacks, then whoever
-//! waits, in the order of their places. A failed write or sync ends the journal and the node: what the disk then holds
-//! is unknown, and a second sync would not bring back what the first one lost.
+//! The next batch fills while a commit is in flight. After a sync, the writer updates the accounting, runs the callbacks, then wakes waiters in LSN order. A failed write or sync stops the journal and the node: the disk's contents are unknown, and a second sync would not restore lost data.
 
 use super::{
     Buf, State,
@@ -14,11 +12,10 @@ use crate::{config::LogConfig, home::Home, log::Advance};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use std::{rc::Rc, task::Waker};
 
-/// A gather this small waits one turn for company: others that are ready to run may append to it.
+/// Below this batch size the writer yields once, so that runnable tasks can append.
 const COMPANY_BYTES: usize = 64 << 10;
 
-/// A flush up to so many bytes is written and synced in one operation, which saves a turn of the core between the two; larger ones go faster in
-/// two (at 1 MiB by half).
+/// Commits up to this size are written and synced in one operation, saving an event loop iteration. Larger ones are faster in two (by half at 1 MiB).
 const ONE_OPERATION_BYTES: u64 = 128 << 10;
 
 /// Writes until the journal is closed or broken.
@@ -38,7 +35,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
     home.journal.stop("closed");
 }
 
-/// See [`super::company`].
+/// Waits briefly for more appends if the commit delay calls for it.
 async fn wait_for_company<R: Rt>(home: &Home<R>) {
     let journal = &home.journal;
     let entries = || journal.state.borrow().open.as_ref().map_or(0, |open| open.entries);
@@ -56,7 +53,7 @@ async fn wait_for_company<R: Rt>(home: &Home<R>) {
     }
 }
 
-/// Writes what is pending, and the mark that is wanted: before any task runs.
+/// Writes pending batches and any due sync marker. Called before the tasks start.
 pub(crate) async fn write_pending<R: Rt>(home: &Rc<Home<R>>) {
     loop {
         let next = take_next(&mut home.journal.state.borrow_mut(), home.config());
@@ -83,7 +80,7 @@ fn take_next<R: Rt>(state: &mut State<R>, config: &LogConfig) -> Option<Next<R>>
     Some((gather, file))
 }
 
-/// An empty flush, if the file has room for one; a mark is worth neither a new file nor the reserve.
+/// Queues a sync marker if it fits in the current file without using the space reserved for reclaiming.
 fn begin_mark<R: Rt>(state: &mut State<R>, config: &LogConfig) {
     state.mark_wanted = false;
     if !state.layout(config).fits_at(state.position, BLOCK_BYTES as u64, Class::Note) {
@@ -136,7 +133,7 @@ async fn flush<R: Rt>(home: &Rc<Home<R>>, gather: Gather<Buf<R>>, file: Rc<Journ
     complete(home, done);
 }
 
-/// What a flush leaves to be done once it is synced.
+/// Bookkeeping to apply once a commit is synced.
 struct Done {
     last_lsn: crate::lsn::Lsn,
     entry_bytes: usize,
@@ -188,7 +185,7 @@ fn complete<R: Rt>(home: &Rc<Home<R>>, done: Done) {
     home.after_flush(!done.then.is_empty());
 }
 
-/// Marks the last flush once the journal has been quiet for a while.
+/// Requests a sync marker once the journal has been idle for `mark_after`.
 pub(crate) async fn run_marker<R: Rt>(home: Rc<Home<R>>) {
     loop {
         home.journal.quiet.notified().await;

@@ -21,7 +21,7 @@ fn header(id: i64, epoch: i16, sequence: i32, count: u32) -> Header {
 const DAY: u64 = 86_400_000;
 
 #[test]
-fn the_rules_one_by_one() {
+fn sequence_epoch_and_expiry_rules() {
     let mut p = Producers::default();
     assert_eq!(p.check(&header(-1, -1, -1, 3), 0, DAY).expect("not idempotent"), None);
     // Unknown producers begin anywhere.
@@ -30,7 +30,7 @@ fn the_rules_one_by_one() {
     assert_eq!(p.check(&header(1, 0, 7, 3), 0, DAY).expect("a retry"), Some(Offset(100)));
     assert_eq!(p.check(&header(1, 0, 10, 1), 0, DAY).expect("the next"), None);
     assert!(matches!(p.check(&header(1, 0, 11, 1), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 10, found: 11, .. })));
-    // Part of a batch, or another cut of it, is no retry.
+    // A partial overlap with an earlier batch is not a retry.
     assert!(matches!(p.check(&header(1, 0, 8, 2), 0, DAY), Err(LogError::OutOfOrderSequence { .. })));
     // Epochs.
     assert!(matches!(p.check(&header(1, 1, 3, 1), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 0, .. })));
@@ -43,7 +43,7 @@ fn the_rules_one_by_one() {
     }
     assert!(matches!(p.check(&header(1, 1, 0, 1), 0, DAY), Err(LogError::DuplicateForgotten { found: 0, .. })));
     assert_eq!(p.check(&header(1, 1, 1, 1), 0, DAY).expect("remembered"), Some(Offset(104)));
-    // Silence.
+    // Expiry.
     assert_eq!(p.check(&header(1, 0, 99, 1), DAY as i64 + 1, DAY).expect("expired"), None);
     p.expire(DAY as i64 + 1, DAY);
     assert!(p.is_empty());
@@ -59,7 +59,7 @@ fn sequences_wrap() {
 }
 
 #[test]
-fn the_silent_go_first() {
+fn idle_producers_are_evicted_first() {
     let mut p = Producers::default();
     for id in 0..=PRODUCERS_MAX as i64 {
         p.record(&header(id, 0, 0, 1), None, Offset(id as u64), id);
@@ -71,10 +71,9 @@ fn the_silent_go_first() {
     assert_eq!(p.check(&header(first - 1, 0, 5, 1), 0, DAY).expect("forgotten"), None);
 }
 
-/// The first batch of a new producer was refused for want of room, the second was taken: the first comes again, and was
-/// never appended. It must not be told that it was.
+/// A new producer's first batch was rejected for lack of capacity and its second accepted. A retry of the first must not be reported as a duplicate.
 #[test]
-fn what_was_never_appended_is_no_duplicate() {
+fn rejected_batch_is_not_a_duplicate() {
     let mut p = Producers::default();
     p.record(&header(1, 0, 3, 3), None, Offset(0), 0);
     assert!(matches!(p.check(&header(1, 0, 0, 3), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 6, found: 0, .. })));
@@ -98,7 +97,7 @@ fn a_clock_that_goes_back_does_not_forget_the_newest() {
 }
 
 #[test]
-fn what_was_never_written_is_refused() {
+fn invalid_encoding_is_rejected() {
     let mut p = Producers::default();
     for n in 0..2_u32 {
         p.record(&header(4, 1, n as i32 * 3, 3), None, Offset(u64::from(n) * 3), 9);
@@ -126,7 +125,7 @@ fn what_was_never_written_is_refused() {
     }
 }
 
-/// The plain rule, with all that was ever appended by each producer in its newest epoch.
+/// Reference model that keeps every batch of a producer's newest epoch.
 #[derive(Default)]
 struct Model {
     epoch: i16,
@@ -175,7 +174,7 @@ impl Model {
 }
 
 proptest! {
-    /// Against the plain rule: next batches, repeated ones, gaps, other cuts, new and old epochs, sequences that wrap.
+    /// Compares with the model for next batches, retries, gaps, partial overlaps, epoch changes and sequence wraps.
     #[test]
     fn takes_each_batch_once(begin in prop_oneof![Just(0), Just(i32::MAX - 12)], steps in proptest::collection::vec((0..3_i64, 0..10_u8, 1..9_usize, 1..4_u32), 1..200)) {
         let mut p = Producers::default();
@@ -203,8 +202,7 @@ proptest! {
                 Err(LogError::ProducerFenced { .. }) => Verdict::Fenced,
                 Err(other) => return Err(TestCaseError::fail(other.to_string())),
             };
-            // Of what was appended once, but not as a batch of the window, a part may be called a gap: both are refused. What
-            // was not appended is never said to have been.
+            // Appended sequences outside the window may be reported as a gap; both results reject the batch. A batch that was never appended must not be reported as a duplicate.
             let cautious = expected == Verdict::Forgotten && found == Verdict::Gap;
             let plain = model.batches.len().checked_sub(WINDOW + back).is_some() && what < 7 && begin == 0;
             prop_assert!(found == expected || (cautious && !plain), "{found:?}, expected {expected:?} of {h:?}");
@@ -259,7 +257,7 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
     assert!(matches!(p.check(&transactional(1, 0, 2), 0, DAY), Err(LogError::ProducerFenced { current: 1, .. })));
     assert!(matches!(p.check(&transactional(1, 1, 2), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 0, .. })));
     assert_eq!(p.check(&transactional(1, 1, 0), 0, DAY).expect("it begins"), None);
-    // One that comes late or twice ends nothing.
+    // A late or duplicate marker has no effect.
     p.record(&transactional(1, 1, 0), None, Offset(14), 0);
     p.record(&marker(1, 1), end(true, 1), Offset(15), 0);
     assert_eq!(p.view(1).and_then(|view| view.open), Some(Offset(14)));
@@ -274,7 +272,7 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
 }
 
 #[test]
-fn what_is_open_is_not_forgotten_and_there_is_only_so_much_of_it() {
+fn open_transactions_are_bounded_and_never_expire() {
     let mut p = Producers::default();
     for id in 0..OPEN_MAX as i64 {
         assert_eq!(p.check(&transactional(id, 0, 0), 0, DAY).expect("there is room"), None);
@@ -294,9 +292,9 @@ fn what_is_open_is_not_forgotten_and_there_is_only_so_much_of_it() {
 }
 
 proptest! {
-    /// Whatever is recorded comes back from bytes, and what is taken back leaves no trace.
+    /// State round-trips through its encoding, and truncation restores the earlier state exactly.
     #[test]
-    fn transactions_come_back_and_are_taken_back(steps in proptest::collection::vec((0..4_i64, 0..4_u8, any::<bool>()), 1..60), cut in 0..60_usize) {
+    fn transactions_round_trip_and_roll_back(steps in proptest::collection::vec((0..4_i64, 0..4_u8, any::<bool>()), 1..60), cut in 0..60_usize) {
         let mut p = Producers::default();
         let mut sequences = [0_i32; 4];
         let mut history = vec![(p.clone(), Offset(0), Vec::new())];

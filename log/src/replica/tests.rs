@@ -18,7 +18,7 @@ fn producer(sequence: i32) -> Option<Producer> {
     Some(Producer { id: 7, epoch: 0, base_sequence: sequence })
 }
 
-/// Three batches of one producer in term 1, then one of Raft's in term 3.
+/// Returns a group with three batches of one producer in term 1 and a Raft entry in term 3.
 fn four() -> Group {
     let mut group =
         Group { replica: Some(Box::new(Replica::new(Bytes::from_static(b"1 2 3")))), ..Group::new(GroupId(5), GroupConfig::default()) };
@@ -35,7 +35,7 @@ fn replica(group: &Group) -> &Replica {
 }
 
 #[test]
-fn what_goes_leaves_no_trace_in_the_end_in_times_or_in_producers() {
+fn truncation_restores_end_offset_timestamp_and_producers() {
     let mut group = four();
     group.commit(Index(1));
     let gone = replica(&group).truncation(Index(1)).expect("only the first is committed");
@@ -48,7 +48,7 @@ fn what_goes_leaves_no_trace_in_the_end_in_times_or_in_producers() {
     assert!(matches!(group.producers.check(&again, 0, u64::MAX), Ok(None)), "its second batch is new again");
     let first = batch(0, 9, producer(0)).1;
     assert!(matches!(group.producers.check(&first, 0, u64::MAX), Ok(Some(Offset(0)))), "its first one is there");
-    // And all of it: then the producer was never there.
+    // Truncating everything removes the producer.
     let mut none = four();
     let gone = replica(&none).truncation(Index(0)).expect("nothing is committed");
     let _ = none.apply_truncation(&gone).expect("it may go");
@@ -56,7 +56,7 @@ fn what_goes_leaves_no_trace_in_the_end_in_times_or_in_producers() {
 }
 
 #[test]
-fn what_is_committed_does_not_go() {
+fn committed_entries_cannot_be_truncated() {
     let mut group = four();
     group.commit(Index(3));
     assert_eq!(replica(&group).truncation(Index(2)), None);
@@ -66,7 +66,7 @@ fn what_is_committed_does_not_go() {
 }
 
 #[test]
-fn a_note_that_cannot_be_true_is_refused() {
+fn inconsistent_truncation_is_rejected() {
     let mut group = four();
     let gone = replica(&group).truncation(Index(2)).expect("nothing is committed");
     for forged in [
@@ -94,7 +94,7 @@ fn readers_see_what_is_both_committed_and_synced() {
 }
 
 #[test]
-fn a_vote_a_term_and_a_commit_are_not_taken_back() {
+fn hard_state_cannot_regress() {
     let mut group = four();
     let hard = HardState { term: Term(3), vote: 2, commit: Index(2) };
     group.check_hard(&hard).expect("fine");
@@ -112,7 +112,7 @@ fn a_vote_a_term_and_a_commit_are_not_taken_back() {
 
 proptest! {
     #[test]
-    fn terms_say_what_each_entry_was_written_in(entries in prop::collection::vec(0_u64..3, 1..40), keep in 0_usize..40, trim in 0_u64..40) {
+    fn terms_map_each_entry_to_its_term(entries in prop::collection::vec(0_u64..3, 1..40), keep in 0_usize..40, trim in 0_u64..40) {
         let mut all: Vec<Term> = Vec::new();
         let mut terms = Terms::default();
         for (n, step) in entries.iter().enumerate() {
@@ -136,13 +136,13 @@ proptest! {
     }
 
     #[test]
-    fn foreign_bytes_are_refused_or_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Replica::decode(&mut Reader::new(&bytes));
         let _ = Truncation::decode(&mut Reader::new(&bytes));
     }
 
     #[test]
-    fn a_truncation_reads_as_it_was_written(keep in 0_u64..4) {
+    fn truncation_round_trips(keep in 0_u64..4) {
         let group = four();
         let Some(gone) = replica(&group).truncation(Index(keep)) else { return Ok(()) };
         let mut bytes = Vec::new();

@@ -34,13 +34,13 @@ fn start(log: &Holdings, config: &GroupConfig, now_ms: i64) -> Option<Offset> {
 }
 
 #[test]
-fn segments_go_when_their_newest_record_is_too_old() {
+fn segment_expires_with_its_newest_record() {
     assert_eq!(start(&holdings(), &config(Some(HOUR), None), 3 * HOUR + HOUR / 2), Some(Offset(20)));
     assert_eq!(start(&holdings(), &config(Some(5 * HOUR), None), 3 * HOUR + HOUR / 2), None);
 }
 
 #[test]
-fn segments_go_while_enough_is_left_without_them() {
+fn size_retention_keeps_at_least_the_limit() {
     assert_eq!(start(&holdings(), &config(None, Some(200)), 0), Some(Offset(10)), "150 bytes too many: one segment of 100");
     assert_eq!(start(&holdings(), &config(None, Some(350)), 0), None);
     assert_eq!(start(&holdings(), &config(None, Some(260)), 0), None, "without the first one 250 bytes would be left");
@@ -48,14 +48,14 @@ fn segments_go_while_enough_is_left_without_them() {
 }
 
 #[test]
-fn an_old_segment_behind_a_young_one_stays() {
+fn expired_segment_after_an_unexpired_one_is_kept() {
     let mut all = holdings();
     (all.sealed[0].max_timestamp, all.sealed[0].arrived_ms) = (4 * HOUR, 4 * HOUR);
     assert_eq!(start(&all, &config(Some(HOUR), None), 4 * HOUR + HOUR / 2), None);
 }
 
 #[test]
-fn a_clock_that_is_ahead_holds_up_nothing_for_longer_than_the_retention_time() {
+fn future_timestamps_do_not_block_retention() {
     let mut all = holdings();
     all.sealed[0].max_timestamp = i64::MAX;
     assert_eq!(start(&all, &config(Some(HOUR), None), 3 * HOUR + HOUR / 2), Some(Offset(20)));
@@ -72,14 +72,14 @@ fn records_without_a_time_are_as_old_as_their_arrival() {
 }
 
 #[test]
-fn records_of_long_ago_can_be_read_for_a_while() {
+fn old_timestamps_get_a_grace_period() {
     let all = Holdings { start: Offset(30), ..holdings() };
     let at = |now_ms| decide(&all, batches(30, &[0, 0]).into_iter(), &config(Some(2 * HOUR), None), now_ms).start;
     assert_eq!((at(4 * HOUR), at(4 * HOUR + HOUR / 2)), (None, Some(Offset(32))));
 }
 
 #[test]
-fn a_quiet_group_expires_to_its_end() {
+fn idle_group_expires_completely() {
     assert_eq!(start(&holdings(), &config(Some(HOUR), None), 6 * HOUR), Some(Offset(35)));
     let empty = Holdings { start: Offset(35), ..holdings() };
     let decision = decide(&empty, batches(30, &[4 * HOUR; 5]).into_iter(), &config(Some(HOUR), None), 6 * HOUR);
@@ -87,7 +87,7 @@ fn a_quiet_group_expires_to_its_end() {
 }
 
 #[test]
-fn what_is_in_memory_goes_batch_by_batch_some_at_a_time() {
+fn tail_batches_expire_with_slack() {
     let (all, config) = (Holdings { start: Offset(30), ..holdings() }, config(Some(16_000), None));
     let batches = || {
         let batch = |n: u64| Part { next_offset: Offset(30 + n), max_timestamp: n as i64 * 100, arrived_ms: n as i64 * 100 };
@@ -105,7 +105,7 @@ fn what_is_in_memory_goes_batch_by_batch_some_at_a_time() {
 }
 
 #[test]
-fn memory_is_known_better_than_the_segment_that_holds_the_same() {
+fn tail_timestamps_take_precedence_over_the_segment() {
     let all = Holdings { start: Offset(5), in_memory_from: Offset(2), ..holdings() };
     let batches = batches(2, &[0, 0, 0, 0, 0, 0, HOUR]).into_iter().map(|batch| Part { arrived_ms: HOUR, ..batch });
     assert_eq!(decide(&all, batches, &config(Some(HOUR), None), HOUR + HOUR / 2).start, Some(Offset(8)));
@@ -118,7 +118,7 @@ fn a_log_that_does_not_delete_keeps_everything() {
 }
 
 #[test]
-fn producers_are_bounded_and_the_longest_silent_go_first() {
+fn producer_state_is_bounded_by_expiring_idle_producers() {
     use crate::group::Group;
     use millpond_batch::{Builder, Compression, Producer};
     let mut groups = Groups::default();

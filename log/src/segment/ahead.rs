@@ -1,11 +1,8 @@
-//! Reading ahead, so that a replay has the disk, the pool and its reader busy at the same time.
+//! Readahead, which overlaps disk reads, decompression and the consumer during sequential reads.
 //!
-//! Whoever reads on where a read has ended, or begins a segment, is taken for a replay: the next [`RUNS`] runs of blocks
-//! after what was read are fetched and unpacked by tasks of their own, each as large as the read that called for it. The
-//! reader takes a run over when it comes there, waiting if it is under way; what it does not want of it is put back.
+//! A read is sequential if it starts a segment or continues where another read ended. Background tasks then read and decompress the next [`RUNS`] runs of blocks, each the size of that read. The reader takes a run when it reaches it, waits if it is in flight, and puts back the blocks it does not need.
 //!
-//! Bounds: runs hold at most so many raw bytes, counted when they are begun. Past that nothing is read ahead, except
-//! in place of runs that nobody has fetched for [`STALE`]: their readers have gone elsewhere.
+//! Runs count against a limit of uncompressed bytes from the time they start. At the limit, a new run can only replace runs that have been unused for [`STALE`].
 
 use super::{
     format::BlockIndex,
@@ -20,19 +17,19 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Raw bytes of one run, about.
+/// Approximate maximum of uncompressed bytes per run.
 pub(super) const RUN_RAW_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Runs that are read ahead: one is fetched from the disk while the other is unpacked.
 const RUNS: usize = 2;
-/// Ends of reads that are remembered, to know a replay by.
+/// Number of read end positions kept to detect sequential reads.
 const ENDS_MAX: usize = 256;
-/// After so long a run that nobody has fetched may be dropped, in nanoseconds.
+/// Age in nanoseconds after which an unused run may be evicted.
 const STALE: Nanos = 1_000_000_000;
 
-/// Blocks that lie one behind the other, with their raw bytes.
+/// Consecutive blocks with their uncompressed bytes.
 pub(super) type Run = Vec<(BlockIndex, Bytes)>;
 
-/// See the module.
+/// Prefetched runs and sequential read detection.
 pub(super) struct Ahead {
     bytes_max: usize,
     bytes: Rc<Cell<usize>>,
@@ -41,15 +38,15 @@ pub(super) struct Ahead {
     ends: RefCell<Lru<BlockKey, ()>>,
 }
 
-/// A run under way or done.
+/// An in-flight or completed run.
 struct Slot {
-    /// The first block behind it, counted in the index.
+    /// Index of the first block after the run.
     next: usize,
     begun: Nanos,
-    /// `None` while it is under way; without blocks if it failed: its reader will meet the same error.
+    /// `None` while in flight. Empty on failure; the reader then hits the error itself.
     run: RefCell<Option<Run>>,
     done: Notify,
-    /// For the whole run, until the last of it is taken: what is left may share its memory.
+    /// Covers the whole run until its last block is taken, because blocks may share an allocation.
     charge: RefCell<Option<Charge>>,
 }
 
@@ -65,7 +62,7 @@ impl Drop for Charge {
     }
 }
 
-/// How many blocks from `first` on make `bytes` raw bytes or a little more; one at least if there is one.
+/// Returns the number of blocks from `first` that cover `bytes` uncompressed bytes; at least one if any remain.
 pub(super) fn run_len(index: &[BlockIndex], first: usize, bytes: usize) -> usize {
     let mut raw = 0;
     let more = index[first..].iter().take_while(|block| {
@@ -111,7 +108,7 @@ impl Ahead {
         (!run.is_empty()).then_some(run)
     }
 
-    /// See [`super::Handles::went_on`].
+    /// Records a read of blocks `first..next` and starts readahead if it was sequential.
     pub(super) fn went_on<R: Rt>(&self, rt: &R, opened: &Opened<R>, first: usize, next: usize, bytes: usize) {
         let position = |n: usize| opened.index.get(n).map(|block| (opened.key, block.position));
         let replay = first == 0 || position(first).is_some_and(|at| self.ends.borrow_mut().remove(&at).is_some());
@@ -139,7 +136,7 @@ impl Ahead {
         }
     }
 
-    /// Begins a run; `None` if there is no room for it.
+    /// Starts a run and returns the index of the block after it; `None` at the memory limit.
     fn begin<R: Rt>(&self, rt: &R, opened: &Opened<R>, first: usize, bytes: usize) -> Option<usize> {
         let next = first + run_len(&opened.index, first, bytes);
         let blocks = opened.index[first..next].to_vec();
@@ -158,7 +155,7 @@ impl Ahead {
         Some(next)
     }
 
-    /// Drops runs whose readers have gone elsewhere until `raw` bytes have room.
+    /// Evicts stale runs until `raw` more bytes fit.
     fn make_room(&self, raw: usize, now: Nanos) -> Option<()> {
         while self.bytes.get() + raw > self.bytes_max {
             let mut slots = self.slots.borrow_mut();
@@ -171,7 +168,7 @@ impl Ahead {
         Some(())
     }
 
-    /// Forgets a segment that goes.
+    /// Drops the state of a removed segment.
     pub(super) fn forget(&self, key: Key) {
         self.slots.borrow_mut().remove_where(|(k, _)| *k == key);
         self.ends.borrow_mut().remove_where(|(k, _)| *k == key);

@@ -1,4 +1,4 @@
-//! From entries to blocks. Pure, and heavy where it compresses: that is done on the pool.
+//! Encodes entries into blocks. No I/O; compression is CPU-heavy and runs on the thread pool.
 
 use super::{
     format::{BLOCK_HEADER_BYTES, BlockHeader, BlockIndex, Codec, Damage, ENTRY_HEADER_BYTES},
@@ -17,42 +17,42 @@ use zstd::bulk::Compressor;
 /// A block is closed once it holds this many raw bytes.
 pub const BLOCK_RAW_BYTES: usize = 128 * 1024;
 
-/// Where a chunk goes and how it is packed.
+/// Position and compression of a chunk.
 #[derive(Clone, Copy, Debug)]
 pub struct ChunkOptions {
     /// The group.
     pub group: GroupId,
-    /// Where in the file the chunk begins; whole 4 KiB.
+    /// File position of the chunk; a multiple of 4 KiB.
     pub position: u64,
     /// zstd level; 0 stores blocks raw.
     pub level: i32,
 }
 
-/// Blocks, one behind the other, ready to be written.
+/// Consecutive blocks, ready to be written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk<B = Vec<u8>> {
-    /// Whole 4 KiB.
+    /// Encoded bytes; a multiple of 4 KiB.
     pub bytes: B,
     /// The blocks in it.
     pub index: Vec<BlockIndex>,
 }
 
-/// A block that takes entries, at the end of the chunk, and what it answers for.
+/// The block being filled at the end of the chunk.
 struct Open {
-    /// Where in the chunk it begins: its head first, which is written last.
+    /// Position in the chunk of the block header, which is written last.
     at: usize,
     header: BlockHeader,
-    /// Bytes whose batch its client has compressed already.
+    /// Bytes of batches already compressed by the client.
     packed: usize,
 }
 
-/// Packs `entries` (in order, at least one) into a chunk. The blocks answer for all offsets from the first entry's
-/// on up to `next_offset`, without a hole between them. `before` are the last blocks in front of the chunk, for its
-/// [list](super::list): [`BEFORE_MAX`](super::list::BEFORE_MAX) and one more are enough.
+/// Encodes `entries` (ordered, non-empty) as a chunk whose blocks cover all offsets from the first entry to `next_offset`.
+///
+/// `before` holds the preceding blocks for the chunk's [list](super::list); [`BEFORE_MAX`](super::list::BEFORE_MAX) + 1 are enough.
 #[must_use]
 pub fn encode_chunk(entries: &[Entry], next_offset: Offset, options: ChunkOptions, before: &[BlockIndex]) -> Chunk {
     let most = chunk_bytes_max(entries);
-    // A quarter of what compresses is likely to be left.
+    // Assume 4:1 compression.
     let likely = if options.level > 0 { (most / 4 + BLOCK_RAW_BYTES).min(most) } else { most };
     let mut packer = Packer::new(options, Vec::with_capacity(likely));
     for entry in entries {
@@ -61,7 +61,7 @@ pub fn encode_chunk(entries: &[Entry], next_offset: Offset, options: ChunkOption
     packer.finish(next_offset, before)
 }
 
-/// Bytes of the longest chunk that these entries can become.
+/// Returns an upper bound on the chunk size for these entries.
 #[must_use]
 pub fn chunk_bytes_max(entries: &[Entry]) -> usize {
     let raw: usize = entries.iter().map(|entry| ENTRY_HEADER_BYTES + entry.payload.len()).sum();
@@ -71,28 +71,28 @@ pub fn chunk_bytes_max(entries: &[Entry]) -> usize {
     listed(raw + blocks * BLOCK_HEADER_BYTES, blocks).next_multiple_of(BLOCK_BYTES)
 }
 
-/// Makes a chunk entry by entry: their bytes go where they will lie, and only what compresses is moved once more.
+/// Builds a chunk in place, entry by entry. Only compressed blocks are copied again.
 pub struct Packer<B> {
     options: ChunkOptions,
     chunk: Chunk<B>,
     open: Option<Open>,
     /// After the last entry.
     next_index: Index,
-    /// Made for the first block that is compressed, for all of them.
+    /// Created on first use and shared by all blocks.
     zstd: Option<Compressor<'static>>,
-    /// What the last one was compressed to.
+    /// Compression output of the last block.
     zipped: Vec<u8>,
 }
 
 impl<B: IoBuf> Packer<B> {
-    /// Nothing yet. The chunk is made in `bytes`, where [`chunk_bytes_max`] of what will come have room.
+    /// Starts an empty chunk in `bytes`, which needs a capacity of [`chunk_bytes_max`].
     #[must_use]
     pub fn new(options: ChunkOptions, bytes: B) -> Self {
         let chunk = Chunk { bytes, index: Vec::new() };
         Self { options, chunk, open: None, next_index: Index(0), zstd: None, zipped: Vec::new() }
     }
 
-    /// Takes the next entry; whether that has ended a block.
+    /// Adds an entry. Returns whether that closed a block.
     pub fn push(&mut self, entry: &Entry) -> bool {
         let bytes = &mut self.chunk.bytes;
         let full = self.open.take_if(|o| o.raw_len(bytes) >= BLOCK_RAW_BYTES || o.header.term != entry.term);
@@ -116,14 +116,14 @@ impl<B: IoBuf> Packer<B> {
         self.chunk
     }
 
-    /// Ends a block: it answers up to where the next one begins.
+    /// Closes a block, extending its range to the start of the next one.
     fn close(&mut self, open: Open, next_index: Index, next_offset: Offset) {
         let raw_len = open.raw_len(&self.chunk.bytes);
         let Open { at, mut header, packed } = open;
         header.raw_len = raw_len as u32;
         header.next_offset = next_offset;
         header.last_index = header.last_index.max(Index(next_index.0 - 1));
-        // What clients have compressed does not compress again; and packing must save a twentieth to be worth the reading.
+        // Skip data that clients have compressed, and require 5% savings to justify decompression.
         let worth = self.options.level > 0 && packed * 2 < raw_len;
         if worth && self.zip(at + BLOCK_HEADER_BYTES) && self.zipped.len() + self.zipped.len() / 20 < raw_len {
             header.codec = Codec::Zstd;
@@ -137,7 +137,7 @@ impl<B: IoBuf> Packer<B> {
         self.chunk.index.push(BlockIndex::of(position, &header));
     }
 
-    /// Compresses what lies from `from` on; false if zstd has no memory.
+    /// Compresses the bytes from `from` on. Returns false if zstd is out of memory.
     fn zip(&mut self, from: usize) -> bool {
         if self.zstd.is_none() {
             self.zstd = Compressor::new(self.options.level).ok();
@@ -150,7 +150,7 @@ impl<B: IoBuf> Packer<B> {
 }
 
 impl Open {
-    /// Begins a block behind `bytes`, for `entry` and those that follow.
+    /// Starts a block at the end of `bytes`, with `entry` as its first entry.
     fn at(bytes: &mut impl IoBuf, entry: &Entry) -> Self {
         let header = BlockHeader {
             codec: Codec::Raw,
@@ -206,7 +206,7 @@ pub fn entries(raw: &Bytes) -> impl Iterator<Item = Result<(EntryKind, Bytes), S
             let (len, kind) = (r.u32()? as usize, r.u8()?);
             r.take(len)?;
             let from = at + ENTRY_HEADER_BYTES;
-            // Kinds that a later version adds are no batches for us.
+            // Treat unknown kinds from later versions as entries without records.
             let kind = if kind == EntryKind::Batch as u8 { EntryKind::Batch } else { EntryKind::Raft };
             Ok((kind, from, from + len))
         })();
@@ -223,8 +223,7 @@ pub fn entries(raw: &Bytes) -> impl Iterator<Item = Result<(EntryKind, Bytes), S
     })
 }
 
-/// Checks that a block's raw bytes are the entries that its head promises: as many, nothing behind them, each batch
-/// whole, in order and inside the offsets that the block answers for.
+/// Checks a block's entries against its header: matching count, no trailing bytes, and complete batches in order within the block's offset range.
 pub fn check_entries(header: &BlockHeader, raw: &Bytes) -> Result<(), Damage> {
     let mut count = 0_u32;
     let mut at = header.first_offset.0;

@@ -1,22 +1,10 @@
-//! Keeping the newest record of each key.
+//! Key compaction of sealed segments, like Kafka's log cleaner.
 //!
-//! As Kafka's log cleaner does it, over sealed segments only. A record goes if a later one of the sealed segments has the same
-//! key. A tombstone goes once it has been compacted for `delete.retention.ms`: the first run that keeps it writes the
-//! time into its batch (KIP-534), so that a reader who is that much behind still hears of it, whatever timestamps the
-//! producer has given. Records without a key, batches that cannot be parsed and markers of transactions stay; records of
-//! transactions replace nothing, since nobody here knows whether they were committed. Offsets never change.
+//! A record is removed if a later record in the sealed segments has the same key. A tombstone is removed `delete.retention.ms` after its first compaction. That run stores the delete horizon in the batch (KIP-534), so lagging consumers see the tombstone whatever its timestamp. Records without a key, unparsable batches and transaction markers are kept. Transactional records supersede nothing, because this module does not know whether they committed. Offsets never change.
 //!
-//! Segments that were compacted (their generation says so) are clean: of each key they hold one record. So only the keys of
-//! the others, the dirty ones, are remembered, and everything is looked up among them. The memory for that is bounded
-//! ([`Budget`]): dirty segments past it wait for the next run, which finds fewer dirty ones. A single segment with
-//! more keys than that is looked at in several rounds, each for a share of the keys; what is superseded is then noted
-//! in a bit per record.
+//! Compacted segments (generation above 0) are clean: they hold one record per key. Only the keys of dirty segments enter the key offset map, whose size is bounded by [`Budget`]. Dirty segments that do not fit wait for the next run. A single segment with too many keys is scanned in several rounds, each for a subset of the keys, and superseded records are marked in a bitmap.
 //!
-//! The choice ([`pick`]) is pure; the run writes a segment of a higher generation beside the old ones, syncs it under a
-//! temporary name, renames it, and then deletes what it covers: a crash at any point leaves the old segments or the
-//! new one, and opening the group removes the other. Outputs are made from the oldest on, so that no tombstone goes before
-//! what it buries. Appending and trimming go on meanwhile: an output is given up as soon as one of its
-//! inputs has been trimmed away or the group is to be dropped, and the run goes on with what is left.
+//! Selection ([`pick`]) is pure. A run writes a segment of a higher generation under a temporary name, syncs it, renames it and deletes the inputs. After a crash either the inputs or the output are valid, and opening the group removes the rest. Outputs are written oldest first, so a tombstone is never removed before the records it deletes. Appends and trims continue concurrently. An output is abandoned if an input is trimmed or the group is dropped, and the run continues with the remaining segments.
 
 use super::{
     ahead::run_len,
@@ -38,20 +26,19 @@ use millpond_batch::{DecompressLimits, Header, filter};
 use millpond_runtime::{GroupId, Offset, Rt, limits::BLOCK_BYTES};
 use std::{path::Path, slice};
 
-/// Bytes of entries gathered before they are packed.
+/// Bytes of entries buffered before a chunk is encoded.
 const PACK_BYTES: usize = 1024 * 1024;
-/// Bytes of a small compacted segment that hold no records: its header, its footer, and the rest of a block. They do not count, or a log of a few records would
-/// need thousands of new ones before it is compacted again.
+/// Fixed overhead of a small compacted segment: header, footer and padding. Excluded from the dirty ratio, or a tiny log would need thousands of new records to be compacted again.
 const FRAME_BYTES: u64 = 3 * BLOCK_BYTES as u64;
-/// Segments that wait for `min.compaction.lag.ms` at a time, about.
+/// Approximate number of segments waiting for `min.compaction.lag.ms` at a time.
 const WAITING_MAX: i64 = 8;
 
-/// What compaction has not seen yet, and what it has.
+/// Dirty and clean bytes of a log.
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
     dirty_bytes: u64,
     clean_bytes: u64,
-    /// When the oldest record of the dirty ones arrived, in milliseconds since 1970.
+    /// Arrival time of the oldest dirty record, in Unix milliseconds.
     since_ms: i64,
 }
 
@@ -72,12 +59,12 @@ impl Backlog {
         (self.dirty_bytes, self.since_ms) = (self.dirty_bytes + dirty_bytes, self.since_ms.min(since_ms));
     }
 
-    /// When it is compacted whatever its size, as `max.compaction.lag.ms` has it.
+    /// Returns the time at which `max.compaction.lag.ms` forces compaction.
     fn overdue_ms(&self, config: &GroupConfig) -> i64 {
         self.since_ms.saturating_add(millis(config.max_compaction_lag_ms))
     }
 
-    /// Whether a compaction is worth its reading and writing, as `min.cleanable.dirty.ratio` has it, or overdue.
+    /// Whether `min.cleanable.dirty.ratio` is exceeded or compaction is overdue.
     fn is_worth_it(&self, config: &GroupConfig, now_ms: i64) -> bool {
         let total = u128::from(self.dirty_bytes + self.clean_bytes);
         let is_much = u128::from(self.dirty_bytes) * 1_000_000 > total * u128::from(config.min_dirty_millionths);
@@ -89,7 +76,7 @@ fn millis(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
-/// When a sealed segment is old enough for `min.compaction.lag.ms`. A record of a clock that is ahead is as old as its arrival.
+/// Returns the time at which a segment satisfies `min.compaction.lag.ms`. Future timestamps are capped at the arrival time.
 fn ripe_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
     match millis(config.min_compaction_lag_ms) {
         0 => i64::MIN,
@@ -97,14 +84,14 @@ fn ripe_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
     }
 }
 
-/// The sealed segments that may be compacted, from the first on. `noted` is the base offset of the growing segment that the journal's newest synced note names.
+/// Returns the prefix of `sealed` that may be compacted. `active_base` is the base offset of the active segment according to the synced journal.
 #[must_use]
 pub fn ripe(sealed: &[Sealed], noted: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
     let is_ripe = |s: &&Sealed| s.name.base_offset < noted && s.next_offset <= noted && ripe_ms(s, config) <= now_ms;
     0..sealed.iter().take_while(is_ripe).count()
 }
 
-/// Which sealed segments to compact, as a range of `sealed`; empty where it is not worth it. `noted` as for [`ripe`].
+/// Returns the range of `sealed` to compact; empty if not worthwhile. `active_base` is as for `eligible`.
 #[must_use]
 pub fn pick(sealed: &[Sealed], noted: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
     let ripe = ripe(sealed, noted, config, now_ms);
@@ -114,7 +101,7 @@ pub fn pick(sealed: &[Sealed], noted: Offset, config: &GroupConfig, now_ms: i64)
 /// Records that are in no sealed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unsealed {
-    /// Their bytes, about.
+    /// Approximate size in bytes.
     pub bytes: u64,
     /// When the first of them arrived, in milliseconds since 1970.
     pub since_ms: i64,
@@ -127,7 +114,7 @@ pub fn seal_after_ms(config: &GroupConfig) -> i64 {
     millis(age_ms).max(millis(config.min_compaction_lag_ms) / WAITING_MAX)
 }
 
-/// Whether what is unsealed is to be sealed now, since it is old enough and would be compacted. It is not sealed for its age alone: small segments would pile up.
+/// Whether the unsealed records are old enough to seal and would then be compacted. Sealing by age alone would accumulate small segments.
 #[must_use]
 pub fn is_to_seal(sealed: &[Sealed], unsealed: Unsealed, config: &GroupConfig, now_ms: i64) -> bool {
     let mut backlog = Backlog::of(sealed);
@@ -135,7 +122,7 @@ pub fn is_to_seal(sealed: &[Sealed], unsealed: Unsealed, config: &GroupConfig, n
     unsealed.since_ms.saturating_add(seal_after_ms(config)) <= now_ms && backlog.is_worth_it(config, now_ms)
 }
 
-/// When to look at a log again though nothing is appended, if there is nothing to do now; `i64::MAX` for never.
+/// Returns the time of the next compaction check, assuming no appends; `i64::MAX` for never.
 #[must_use]
 pub fn look_again_ms(sealed: &[Sealed], unsealed: Option<Unsealed>, config: &GroupConfig, now_ms: i64) -> i64 {
     if !config.compact {
@@ -153,12 +140,12 @@ pub fn look_again_ms(sealed: &[Sealed], unsealed: Option<Unsealed>, config: &Gro
     if overdue_ms > now_ms { again_ms.min(overdue_ms) } else { again_ms }
 }
 
-/// Whether a segment is the work of a compaction.
+/// Whether a segment was written by compaction.
 pub(crate) fn is_clean(sealed: &Sealed) -> bool {
     sealed.name.generation > 0
 }
 
-/// What a run may use.
+/// Memory limit of a compaction run.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     /// Keys in memory at a time, of 27 bytes each; at least 1.
@@ -171,20 +158,20 @@ impl Default for Budget {
     }
 }
 
-/// What a run did.
+/// Result of a compaction run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compacted {
     /// Segments read.
     pub segments: usize,
-    /// Bytes of them.
+    /// Total size of the inputs.
     pub bytes_before: u64,
-    /// Bytes of what took their place.
+    /// Total size of the outputs.
     pub bytes_after: u64,
-    /// Something that it read was trimmed away or dropped, and work was for nothing.
+    /// Whether work was discarded because an input was trimmed or dropped.
     pub overtaken: bool,
 }
 
-/// Compacts the sealed segments in `range`, which begins with the first, in groups that fit one segment each.
+/// Compacts the sealed segments in `range`, which must start at 0, merging them up to the segment size.
 pub async fn run<R: Rt>(
     group: &GroupSegments<R>,
     range: std::ops::Range<usize>,
@@ -197,7 +184,7 @@ pub async fn run<R: Rt>(
     run_within(group, range, config, level, now_ms, budget).await
 }
 
-/// [`run`] with another budget than the usual one.
+/// Like [`run`], with an explicit budget.
 pub async fn run_within<R: Rt>(
     group: &GroupSegments<R>,
     range: std::ops::Range<usize>,
@@ -210,7 +197,7 @@ pub async fn run_within<R: Rt>(
     let Some(chosen) = all.get(range).filter(|c| !c.is_empty()) else { return Ok(Compacted::default()) };
     let (newest, known) = match Newest::find(group, chosen, budget).await {
         Ok(found) => found,
-        // Trimmed away, or to be dropped, while they were read.
+        // The inputs were trimmed or dropped during the scan.
         Err(_) if !group.has(chosen) => return Ok(Compacted { overtaken: true, ..Compacted::default() }),
         Err(error) => return Err(error),
     };
@@ -251,28 +238,26 @@ pub async fn run_within<R: Rt>(
     Ok(done)
 }
 
-/// What decides over a record.
+/// Criteria for keeping a record.
 struct Rules {
     newest: Newest,
-    /// The same as `newest` has counted with.
+    /// Must equal the limits used to build `key_map`.
     limits: DecompressLimits,
     now_ms: i64,
-    /// When tombstones that are compacted now for the first time may go.
+    /// Delete horizon for tombstones compacted for the first time.
     horizon_ms: i64,
-    /// The offset after the last record that is compacted. That record stays, even if it is a tombstone whose time is over: else there may be nothing between a reader and the
-    /// high watermark, and Kafka's clients, which go on behind what they were given, would never get there.
+    /// End offset of the compacted range. The last record is kept even if it is an expired tombstone: Kafka clients advance by the records they receive and might otherwise never reach the high watermark.
     end: Offset,
 }
 
 impl Rules {
-    /// What becomes of a batch of a segment that is `clean`. `ordinal` counts the records that a key decides over, as
-    /// [`Newest`] has counted them.
+    /// Filters a batch; returns `None` if nothing remains. `clean` is the state of its segment. `ordinal` counts keyed records in the same way as `KeyOffsetMap`.
     fn apply(&self, batch: Bytes, clean: bool, ordinal: &mut u64) -> Option<Bytes> {
         let header = Header::parse(&batch).ok()?;
         if header.is_control() {
             return Some(batch);
         }
-        // Only compaction sets a horizon; elsewhere it is a producer's word.
+        // Trust a delete horizon only in clean segments; elsewhere a producer set it.
         let horizon = header.delete_horizon().filter(|_| clean);
         let expired = horizon.is_some_and(|ms| ms < self.now_ms);
         let mut left = 0;
@@ -293,7 +278,7 @@ impl Rules {
             Ok(Some(bytes)) => Some(bytes.freeze()),
             Ok(None) => Some(batch),
             Err(_) => {
-                // What cannot be parsed was not counted either.
+                // The key scan did not count unparsable batches either.
                 *ordinal = from;
                 Some(batch)
             }
@@ -301,7 +286,7 @@ impl Rules {
     }
 }
 
-/// A sealed segment, open.
+/// Opens a sealed segment.
 pub(super) async fn open<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed) -> Result<Opened<R>> {
     group.handles().sealed(group.key(sealed.name), || group.path(sealed.name)).await
 }
@@ -313,15 +298,15 @@ struct Output<R: Rt> {
     index: Vec<BlockIndex>,
     pending: Vec<Entry>,
     pending_bytes: usize,
-    /// Up to where the blocks written so far answer.
+    /// End offset of the blocks written so far.
     answered: Offset,
 }
 
 impl<R: Rt> Output<R> {
-    /// Writes what is pending; its blocks answer for everything from where the last ones ended up to `next`.
+    /// Writes the pending entries as blocks that cover the offsets up to `next`.
     async fn flush(&mut self, rt: &R, group: GroupId, level: i32, next: Offset) -> Result<()> {
         let Some(first) = self.pending.first_mut() else { return Ok(()) };
-        // The block's range begins where the one before ended: holes belong to whoever follows them.
+        // Start where the previous block ended: an offset gap belongs to the following block.
         first.base_offset = self.answered;
         let batch = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
@@ -336,9 +321,9 @@ impl<R: Rt> Output<R> {
     }
 }
 
-/// Takes over what stays of a block.
+/// Adds the surviving batches of a block to the output.
 fn keep_of_block<R: Rt>(out: &mut Output<R>, clean: bool, block: &BlockIndex, raw: &Bytes, rules: &Rules, ordinal: &mut u64) {
-    // What has no records has been applied long ago.
+    // Drop Raft entries, which have already been applied.
     for (_, payload) in entries(raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch) {
         let Some(kept) = rules.apply(payload, clean, ordinal) else { continue };
         let base_offset = Header::parse(&kept).map_or(block.first_offset, |h| Offset(h.base_offset));
@@ -347,7 +332,7 @@ fn keep_of_block<R: Rt>(out: &mut Output<R>, clean: bool, block: &BlockIndex, ra
     }
 }
 
-/// Writes what stays of `inputs` and puts it in their place. The new file's bytes, or `None` if they were trimmed meanwhile.
+/// Replaces `inputs` with their compacted form. Returns its size, or `None` if they were trimmed concurrently.
 async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rules, ordinal: &mut u64, level: i32) -> Result<Option<u64>> {
     let generation = inputs.iter().map(|s| s.name.generation).max().unwrap_or(0) + 1;
     let name = SegmentName { base_offset: inputs[0].name.base_offset, generation };
@@ -356,7 +341,7 @@ async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rul
     let written = match write(group, inputs, rules, ordinal, level, (name, &temporary)).await {
         Ok(new) if group.has(inputs) => new,
         given_up => {
-            // It may be large, and want of room may be why. If it cannot be removed, the next start does it.
+            // The file may be large and the disk full. If removal fails, the next startup removes it.
             let _ = group.handles().trash().take_all(group.dir(), [format!("{name}.tmp")]).await;
             return given_up.map(|_| None);
         }
@@ -366,7 +351,7 @@ async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rul
     Ok(group.replace(inputs, written).await?.then_some(written.bytes))
 }
 
-/// Writes what stays of `inputs` into a file of its own, sealed and synced. The pair is its name to be, and its path for now.
+/// Writes the surviving records of `inputs` to a sealed and synced file at `temporary`, to be renamed to `name`.
 async fn write<R: Rt>(
     group: &GroupSegments<R>,
     inputs: &[Sealed],

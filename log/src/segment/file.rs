@@ -22,32 +22,32 @@ use std::{
     rc::Rc,
 };
 
-/// Bytes that one disk operation writes at most: acks wait behind it.
+/// Maximum bytes per write, since journal commits queue behind it.
 const IO_BYTES_MAX: usize = 256 * 1024;
 /// Bytes that one read asks for at most.
 pub(super) const READ_BYTES_MAX: usize = 512 * 1024;
-/// From so many bytes on, unpacking is work for the pool; the way there and back costs more than fewer take.
+/// Size from which decompression runs on the thread pool; below it the handoff costs more.
 const OFFLOAD_BYTES: usize = 32 * 1024;
 
-/// How far a file counts.
+/// Extent of the valid data in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
-    /// To its end, where a footer must be.
+    /// The whole file, which must end with a footer.
     Sealed,
-    /// To this byte, as the journal says.
+    /// Up to this byte, as recorded in the journal.
     Position(u64),
 }
 
 /// An open segment.
 pub struct SegmentFile<R: Rt> {
     file: R::File,
-    /// Reads that may be under way.
+    /// Limits concurrent reads.
     lane: Rc<Lane<R>>,
-    /// Keeps it whole when its name goes.
+    /// Keeps the trash from truncating the file after it is deleted.
     _user: Option<Rc<User>>,
     /// Its path.
     pub path: PathBuf,
-    /// Its head.
+    /// Its header.
     pub header: SegmentHeader,
 }
 
@@ -64,7 +64,7 @@ fn aligned(position: u64, len: usize) -> (u64, usize) {
 }
 
 impl<R: Rt> SegmentFile<R> {
-    /// Makes a segment with nothing but its head. Not synced.
+    /// Creates a segment with only its header. Does not sync.
     pub async fn create(rt: &R, path: PathBuf, header: SegmentHeader) -> Result<Self> {
         let file = rt.open(&path, Open::Create).await?;
         let this = Self { file, lane: Rc::new(Lane::new(rt.clone())), _user: None, path, header };
@@ -72,7 +72,7 @@ impl<R: Rt> SegmentFile<R> {
         Ok(this)
     }
 
-    /// Opens a segment and checks its head.
+    /// Opens a segment and checks its header.
     pub async fn open(rt: &R, path: PathBuf, how: Open, group: GroupId) -> Result<Self> {
         let file = rt.open(&path, how).await?;
         let head = file.read_at(0, BLOCK_BYTES).await?;
@@ -83,13 +83,13 @@ impl<R: Rt> SegmentFile<R> {
         Ok(Self { file, lane: Rc::new(Lane::new(rt.clone())), _user: None, path, header })
     }
 
-    /// Has its reads take turns with those of other files on this lane.
+    /// Makes the file share a read limiter with other files.
     pub(super) fn on_lane(mut self, lane: &Rc<Lane<R>>) -> Self {
         self.lane = Rc::clone(lane);
         self
     }
 
-    /// It is used by this one, who was there before it was opened.
+    /// Attaches a trash guard, which must have been taken before the file was opened.
     pub(super) fn used_by(mut self, user: Rc<User>) -> Self {
         self._user = Some(user);
         self
@@ -116,18 +116,18 @@ impl<R: Rt> SegmentFile<R> {
         Ok(self.file.sync().await?)
     }
 
-    /// Memory that this file's disk writes from, for at most so many bytes.
+    /// Allocates an I/O buffer of `capacity` bytes.
     #[must_use]
     pub fn buf(&self, capacity: usize) -> <R::File as File>::Buf {
         self.file.buf(capacity)
     }
 
-    /// Makes what was written last.
+    /// Makes all writes durable.
     pub async fn sync(&self) -> Result<()> {
         Ok(self.file.sync().await?)
     }
 
-    /// Ends the file with a footer and syncs it. Whatever lay behind `position` goes. The file's length, in bytes.
+    /// Writes the footer at `position`, truncates the file after it and syncs. Returns the file length.
     pub async fn seal(&self, position: u64, index: &[BlockIndex], next_offset: Offset, last_index: Index) -> Result<u64> {
         let footer = encode_footer(index, position, next_offset, last_index);
         let end = position + footer.len() as u64;
@@ -163,7 +163,7 @@ impl<R: Rt> SegmentFile<R> {
         }
     }
 
-    /// All blocks up to `end`, where a chunk ends: from list to list, backwards.
+    /// Builds the index by following the block lists backwards from the chunk that ends at `end`.
     async fn listed(&self, rt: &R, end: u64) -> Result<Vec<BlockIndex>> {
         let group = self.header.group;
         let mut lists: Vec<Vec<BlockIndex>> = Vec::new();
@@ -183,7 +183,7 @@ impl<R: Rt> SegmentFile<R> {
                 let what = format!("a block from offset {} follows one up to {}", next.first_offset, last.next_offset);
                 return Err(damaged(Damage(what)));
             }
-            // Its first block begins a chunk: there the list before ends.
+            // The first listed block starts a chunk, so the previous list ends there.
             at = blocks.first().map_or(HEADER_BYTES, |first| first.position);
             blocks.shrink_to_fit();
             lists.push(blocks);
@@ -192,8 +192,7 @@ impl<R: Rt> SegmentFile<R> {
         Ok(lists.into_iter().rev().flatten().collect())
     }
 
-    /// `len` bytes from anywhere, in the pieces that the disk gave, the first without what lies before `position`; all reads are
-    /// under way at once. An error if the file ends before.
+    /// Reads `len` bytes at an unaligned position with concurrent reads. Returns each buffer with its wanted range. Fails if the file is too short.
     async fn pieces(&self, position: u64, len: usize) -> Result<Vec<Piece<R>>> {
         let (from, span) = aligned(position, len);
         let one = async |at: usize| {
@@ -218,7 +217,7 @@ impl<R: Rt> SegmentFile<R> {
         Ok(pieces)
     }
 
-    /// The same in one piece.
+    /// Reads `len` bytes at an unaligned position into one buffer.
     pub(crate) async fn read(&self, position: u64, len: usize) -> Result<Vec<u8>> {
         let mut out = Vec::with_capacity(len);
         for (part, range) in self.pieces(position, len).await? {
@@ -227,7 +226,7 @@ impl<R: Rt> SegmentFile<R> {
         Ok(out)
     }
 
-    /// Reads the head and the index anew, and says whether they are what they were when they were read first.
+    /// Rereads the header and index and checks that they match the copies in memory.
     pub(super) async fn verify_frame(&self, rt: &R, bound: Bound, index: &[BlockIndex]) -> Result<()> {
         let head = self.file.read_at(0, BLOCK_BYTES).await?;
         let header = SegmentHeader::decode(&head).map_err(|d| corrupt(&self.path, 0, HEADER_BYTES, d))?;
@@ -240,7 +239,7 @@ impl<R: Rt> SegmentFile<R> {
         Ok(())
     }
 
-    /// Whether a block is what the index says, without unpacking it.
+    /// Checks a block against its checksum and index entry, without decompressing it.
     pub(super) async fn verify_block(&self, block: &BlockIndex) -> Result<()> {
         let stored = self.read(block.position, block.len as usize).await?;
         let damaged = |d| corrupt(&self.path, block.position, u64::from(block.len), d);
@@ -252,8 +251,7 @@ impl<R: Rt> SegmentFile<R> {
         }
     }
 
-    /// The raw entries of blocks that lie one behind the other, checked and unpacked. What is stored as it is shares its memory
-    /// with its neighbours.
+    /// Reads, checks and decompresses consecutive blocks. Uncompressed blocks share one allocation.
     pub async fn read_blocks(&self, rt: &R, blocks: &[BlockIndex]) -> Result<Vec<Bytes>> {
         let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(Vec::new()) };
         let from = first.position;
@@ -285,10 +283,10 @@ impl<R: Rt> SegmentFile<R> {
     }
 }
 
-/// What one read gave, and which of it is wanted.
+/// A read buffer and the wanted range of it.
 type Piece<R> = (<<R as Rt>::File as File>::Read, Range<usize>);
 
-/// The raw entries of the block that the index has at its place: nothing is taken that does not agree in every respect.
+/// Decompresses a block, checking its checksum, index entry and entries.
 pub fn unpack_checked(group: GroupId, block: &BlockIndex, whole: &Bytes) -> Result<Bytes, Damage> {
     let (header, data) = check_block(group, block.position, whole)?;
     if BlockIndex::of(block.position, &header) != *block {

@@ -1,4 +1,4 @@
-//! The bytes of a segment. All integers little-endian; `crc` is CRC-32 (IEEE).
+//! On-disk format of a segment. Integers are little-endian; `crc` is CRC-32 (IEEE).
 //!
 //! The header, at byte 0, zeros up to 4 KiB:
 //!
@@ -14,11 +14,9 @@
 //!   | MPBK | crc | codec | 0 | raw len | stored len | count | term | first index | last index | first offset | next offset | max timestamp | data ...
 //! ```
 //!
-//! The crc covers the block's header behind it, the data, and two numbers that are not written: the group and the byte at
-//! which the block lies, so that a block in the wrong place is a bad block. `count` entries are in it, of the indexes
-//! `first..=last` (all of them, except where compaction dropped some), and it answers for the offsets `first..next`.
+//! The CRC covers the rest of the block header, the data, and two values that are not stored: the group id and the block's file position. A misdirected block therefore fails the check. The block holds `count` entries with indexes in `first..=last` (all of them unless compacted) and covers the offsets `first..next`.
 //!
-//! Behind the last block of each chunk is a [list](super::list) of the chunk's blocks.
+//! Each chunk ends with a [list](super::list) of its blocks.
 //!
 //! An entry within a block's raw data:
 //!
@@ -26,15 +24,14 @@
 //!   | len u32 | kind u8 | payload |
 //! ```
 //!
-//! The footer begins at a whole 4 KiB and is padded so that its tail ends the file:
+//! The footer starts at a 4 KiB boundary and is padded so that its tail ends the file:
 //!
 //! ```text
 //!   | n × ( position u64 | len u32 | raw len u32 | term u64 | first index u64 | first offset u64 | next offset u64 | max timestamp i64 ) | zeros |
 //!   tail, the last 48 bytes: | MPFT | tail crc | footer crc | n u32 | footer position u64 | next offset u64 | last index u64 | max timestamp i64 |
 //! ```
 //!
-//! The footer's crc covers it from its first byte up to the tail. The tail has one of its own, over all behind it, since
-//! a start reads no more than the tails: segments are deleted on the strength of what they say.
+//! The footer CRC covers the footer up to the tail. The tail has its own CRC over its remaining fields, because startup reads only the tails and deletes segments based on them.
 
 use bytes::{Buf, BufMut};
 use millpond_runtime::{
@@ -54,7 +51,7 @@ pub const ENTRY_HEADER_BYTES: usize = 5;
 pub const TAIL_BYTES: usize = 48;
 /// Bytes of an index entry in a footer.
 pub const INDEX_ENTRY_BYTES: usize = 56;
-/// No block claims more raw bytes: the largest batch and a full block beside it.
+/// Maximum uncompressed size of a block: the largest batch plus a full block.
 pub const RAW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 const VERSION: u32 = 2;
@@ -63,7 +60,7 @@ const BLOCK_MAGIC: [u8; 4] = *b"MPBK";
 const TAIL_MAGIC: [u8; 4] = *b"MPFT";
 const HEADER_USED: usize = 48;
 
-/// What does not fit the format: the reader adds file and byte.
+/// A segment format violation. The caller adds the file and position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Damage(pub String);
@@ -78,11 +75,10 @@ fn damage<T>(what: impl Into<String>) -> Result<T, Damage> {
     Err(Damage(what.into()))
 }
 
-/// A segment's name: `<base offset, 20 digits>.<generation, 8 hex digits>.seg`. Of two that cover the same offsets the higher
-/// generation counts.
+/// A segment's name: `<base offset, 20 digits>.<generation, 8 hex digits>.seg`. If two segments cover the same offsets, the higher generation wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentName {
-    /// The first offset that it answers for.
+    /// First offset covered.
     pub base_offset: Offset,
     /// 0 as written, more after compaction.
     pub generation: u32,
@@ -104,7 +100,7 @@ impl SegmentName {
     }
 }
 
-/// The head of a file.
+/// Header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// The group.
@@ -115,7 +111,7 @@ pub struct SegmentHeader {
     pub base_index: Index,
     /// Base offset, as in the name.
     pub base_offset: Offset,
-    /// When it was begun, in milliseconds since 1970.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
 }
 
@@ -157,24 +153,24 @@ impl SegmentHeader {
     }
 }
 
-/// How a block's data lies.
+/// Compression of a block's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Codec {
-    /// As it is.
+    /// Uncompressed.
     Raw = 0,
     /// zstd.
     Zstd = 1,
 }
 
-/// The head of a block.
+/// Header of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockHeader {
-    /// How the data lies.
+    /// Compression of the data.
     pub codec: Codec,
-    /// Bytes of the entries.
+    /// Uncompressed size of the entries.
     pub raw_len: u32,
-    /// Bytes of the data as it lies.
+    /// Stored size of the data.
     pub stored_len: u32,
     /// Entries.
     pub count: u32,
@@ -182,11 +178,11 @@ pub struct BlockHeader {
     pub term: Term,
     /// Index of the first.
     pub first_index: Index,
-    /// Index up to which it answers.
+    /// Last index covered.
     pub last_index: Index,
-    /// Offset from which it answers.
+    /// First offset covered.
     pub first_offset: Offset,
-    /// Offset up to which it answers, exclusive.
+    /// End of the covered offsets, exclusive.
     pub next_offset: Offset,
     /// Largest timestamp, `i64::MIN` without records.
     pub max_timestamp: i64,
@@ -202,8 +198,7 @@ fn block_crc(group: GroupId, position: u64, covered: &[u8]) -> u32 {
 }
 
 impl BlockHeader {
-    /// Writes the head of the block that lies at `position` of the file; `block` is all of it, with the data in place behind
-    /// [`BLOCK_HEADER_BYTES`].
+    /// Writes the header and checksum into `block`, whose data is already in place after [`BLOCK_HEADER_BYTES`]. `position` is the block's file position.
     pub fn put(&self, group: GroupId, position: u64, block: &mut [u8]) {
         let mut out = &mut block[..BLOCK_HEADER_BYTES];
         out.put_slice(&BLOCK_MAGIC);
@@ -221,7 +216,7 @@ impl BlockHeader {
         block[4..8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Reads the head of a block, without its checksum. `Ok(None)`: no block begins here, but padding.
+    /// Decodes a block header without verifying the checksum. Returns `None` for padding.
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, Damage> {
         let mut r = Reader::new(bytes);
         let magic = r.take(4)?;
@@ -272,7 +267,7 @@ impl BlockHeader {
     }
 }
 
-/// Checks the block that `bytes` begins with, which lies at `position`, and gives its head and its data as it lies.
+/// Verifies the block at the start of `bytes`, read from `position`. Returns its header and stored data.
 pub fn check_block(group: GroupId, position: u64, bytes: &[u8]) -> Result<(BlockHeader, &[u8]), Damage> {
     let Some(header) = BlockHeader::decode(bytes)? else { return damage("a block was expected, there are zeros") };
     let Some(block) = bytes.get(..header.len()) else {
@@ -298,12 +293,12 @@ pub fn unpack(header: &BlockHeader, data: &[u8]) -> Result<Vec<u8>, Damage> {
     Ok(raw)
 }
 
-/// Where a block lies and what it answers for.
+/// Index entry of a block: its file position and the range it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockIndex {
     /// Its first byte.
     pub position: u64,
-    /// Its bytes, with its head.
+    /// Stored size, including the header.
     pub len: u32,
     /// Bytes of its entries.
     pub raw_len: u32,
@@ -311,9 +306,9 @@ pub struct BlockIndex {
     pub term: Term,
     /// Index of its first entry.
     pub first_index: Index,
-    /// Offset from which it answers.
+    /// First offset covered.
     pub first_offset: Offset,
-    /// Offset up to which it answers, exclusive.
+    /// End of the covered offsets, exclusive.
     pub next_offset: Offset,
     /// Its largest timestamp, `i64::MIN` without records.
     pub max_timestamp: i64,
@@ -335,13 +330,13 @@ impl BlockIndex {
         }
     }
 
-    /// The byte behind it.
+    /// Returns the file position after the block.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.position + u64::from(self.len)
     }
 
-    /// Whether its data lie as they are: packed ones are always shorter.
+    /// Whether the block is uncompressed. Compressed data is always shorter than `raw_len`.
     #[must_use]
     pub fn is_raw(&self) -> bool {
         self.len as usize == BLOCK_HEADER_BYTES + self.raw_len as usize
@@ -382,15 +377,15 @@ pub struct Tail {
     pub footer_crc: u32,
     /// Where the footer begins.
     pub footer: u64,
-    /// The offset after the last one that the segment answers for.
+    /// End of the segment's offsets, exclusive.
     pub next_offset: Offset,
-    /// The last index that it answers for.
+    /// Last index covered.
     pub last_index: Index,
     /// Its largest timestamp, `i64::MIN` without records.
     pub max_timestamp: i64,
 }
 
-/// The footer for `index`, to be written at `position` (whole 4 KiB): whole 4 KiB too.
+/// Encodes the footer for `index`. Both `position` and the result's length are multiples of 4 KiB.
 #[must_use]
 pub fn encode_footer(index: &[BlockIndex], position: u64, next_offset: Offset, last_index: Index) -> Vec<u8> {
     let mut out = Vec::with_capacity(index.len() * INDEX_ENTRY_BYTES + BLOCK_BYTES);

@@ -1,9 +1,9 @@
-//! All segments of one group: what grows, what is sealed, what goes. Reading is in [`super::read`].
+//! The segments of one group: appending, sealing and deleting. Reads are in [`super::read`].
 //!
-//! Invariants: segments answer for offsets without a hole, from the first one's base up to the end of the one that
-//! grows. Only one task appends or trims at a time (the group's settling), and only one compacts, which may be at the same
-//! time; readers come whenever they like.
-//! A segment that the journal's newest *synced* note calls the growing one is never compacted nor deleted, nor is a newer one.
+//! Invariants:
+//! - The segments cover a contiguous offset range up to the end of the active segment.
+//! - At most one task appends or trims (the flusher) and at most one compacts, possibly concurrently. Reads may run at any time.
+//! - The active segment according to the *synced* journal, and any newer one, is never compacted or deleted.
 
 use super::{
     chunk::{ChunkOptions, Packer, chunk_bytes_max, encode_chunk},
@@ -26,48 +26,48 @@ use std::{
     rc::Rc,
 };
 
-/// Where the growing segment stands: what the journal notes.
+/// End of the active segment, as recorded in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// The segment.
     pub name: SegmentName,
-    /// Bytes of it that count.
+    /// Length of its valid data, in bytes.
     pub position: u64,
-    /// The offset after the last one that it answers for.
+    /// End of its offsets, exclusive.
     pub next_offset: Offset,
 }
 
-/// What is known of a sealed segment without opening it.
+/// In-memory metadata of a sealed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// Its name, with the first offset it answers for.
+    /// Its name, which includes the base offset.
     pub name: SegmentName,
     /// The offset after the last one.
     pub next_offset: Offset,
-    /// The last index that it answers for.
+    /// Last index covered.
     pub last_index: Index,
     /// Its file's length, in bytes.
     pub bytes: u64,
     /// Its largest timestamp, `i64::MIN` without records.
     pub max_timestamp: i64,
-    /// When it was begun, in milliseconds since 1970.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
     /// When the last of its records arrived, or a later time if that is not known, in milliseconds since 1970.
     pub arrived_ms: i64,
 }
 
-/// When entries are flushed, in milliseconds since 1970.
+/// Times associated with a flush, in Unix milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// Now: decides whether the segment is old.
+    /// Current time, for rolling the segment by age.
     pub now_ms: i64,
-    /// When the first of them arrived, not later than now: a segment that begins with it is as old as that.
+    /// Arrival of the first entry, at most `now_ms`. Becomes the creation time of a new segment.
     pub first_ms: i64,
     /// When the last of them arrived, or a later time. [`UNKNOWN_MS`] if that is not known.
     pub last_ms: i64,
 }
 
-/// The segment that grows. Its file may be closed meanwhile: [`Handles`] decides.
+/// The active segment. `SegmentCache` may close its file at any time.
 pub(super) struct Active {
     pub(super) name: SegmentName,
     position: u64,
@@ -75,25 +75,25 @@ pub(super) struct Active {
     pub(super) last_index: Index,
     /// As [`Sealed::arrived_ms`].
     arrived_ms: i64,
-    /// `None` until somebody needs it after a start. Shared with readers, who see it as it was when they came.
+    /// Loaded on first use after startup. Readers share a copy-on-write snapshot of the index.
     loaded: Option<Loaded>,
 }
 
-/// What is read from the growing segment's file once after a start.
+/// Metadata read once from the active segment's file.
 #[derive(Clone)]
 struct Loaded {
     created_ms: i64,
     index: Rc<Vec<BlockIndex>>,
 }
 
-/// See the module.
+/// The sealed and active segments of one group.
 pub struct GroupSegments<R: Rt> {
     group: GroupId,
     row: u64,
     dir: PathBuf,
     handles: Rc<Handles<R>>,
     pub(super) state: RefCell<State>,
-    /// The group is to be dropped: a compaction that runs need not go on.
+    /// Whether the group is being dropped, which cancels compaction.
     doomed: Cell<bool>,
 }
 
@@ -104,7 +104,7 @@ pub(super) struct State {
     dir_exists: bool,
 }
 
-/// Notes until when records of each segment arrived, at the latest: until the next one was begun, unless the clock was behind the time of the records then.
+/// Estimates each segment's last arrival time: the creation time of the next segment, or its own max timestamp if that is later.
 fn note_arrivals(sealed: &mut [Sealed]) {
     let mut next_begun_ms = UNKNOWN_MS;
     for segment in sealed.iter_mut().rev() {
@@ -114,7 +114,7 @@ fn note_arrivals(sealed: &mut [Sealed]) {
 }
 
 impl<R: Rt> GroupSegments<R> {
-    /// A group that has never been settled.
+    /// Creates the state for a group that has never been flushed.
     #[must_use]
     pub fn new(handles: Rc<Handles<R>>, dir: PathBuf, group: GroupId) -> Self {
         Self {
@@ -127,14 +127,14 @@ impl<R: Rt> GroupSegments<R> {
         }
     }
 
-    /// The group is to be dropped: from here on nothing is compacted.
+    /// Marks the group as deleted, which stops compaction.
     pub fn doom(&self) {
         self.doomed.set(true);
     }
 
-    /// Finds the segments of a group after a start. `mark` is the growing one as the journal knows it; `start` the first
-    /// offset retained. Removes what a crash left: files that the journal does not know yet, what compaction has replaced,
-    /// and what was trimmed.
+    /// Opens a group's segments at startup. `mark` is the active segment according to the journal, and `start` the log start offset.
+    ///
+    /// Removes files left by a crash: segments that are unknown to the journal, replaced by compaction or trimmed.
     pub async fn open(
         handles: Rc<Handles<R>>,
         dir: PathBuf,
@@ -161,13 +161,12 @@ impl<R: Rt> GroupSegments<R> {
         }
         let this = Self::new(handles, dir, group);
         let mut sealed: Vec<Sealed> = Vec::new();
-        // A segment ends where the next one begins at the latest: of those that begin up to the start, the last one alone can hold anything
-        // that is retained. The others need not even be whole, as one that was begun on a full disk is not.
+        // Of the segments that begin at or before `start`, only the last can hold retained data. The others are not read: they may be incomplete, for example if created on a full disk.
         let bases = found.iter().map(|name| name.base_offset).chain(mark.map(|m| m.name.base_offset));
         let first = bases.filter(|base| *base <= start).max().unwrap_or_default();
         let (trimmed, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(|name| name.base_offset < first);
         leftover.extend(trimmed.iter().map(ToString::to_string));
-        // Of one base offset the highest generation counts; what it covers goes.
+        // For each base offset keep the highest generation, and remove the segments it covers.
         found.sort_by_key(|n| (n.base_offset, std::cmp::Reverse(n.generation)));
         for name in found {
             if mark.is_some_and(|m| m.name == name) {
@@ -187,7 +186,7 @@ impl<R: Rt> GroupSegments<R> {
         this.handles.trash().take_all(&this.dir, leftover).await?;
         {
             let mut state = this.state.borrow_mut();
-            // Without a note the directory may be there and its name not synced: a process died between the two.
+            // Without a mark, the process may have died between creating the directory and syncing its parent.
             (state.sealed, state.dir_exists) = (sealed, mark.is_some());
             state.active = mark.map(|m| Active {
                 name: m.name,
@@ -201,7 +200,7 @@ impl<R: Rt> GroupSegments<R> {
         Ok(this)
     }
 
-    /// Segments must answer for all offsets from `start` on up to the growing one's end.
+    /// Checks that the segments cover all offsets from `start` to the end of the active segment.
     fn check_row(&self, sealed: &[Sealed], mark: Option<Mark>, start: Offset) -> Result<()> {
         let Some(mark) = mark else { return Ok(()) };
         let mut expected = sealed.first().map_or(mark.name.base_offset, |s| s.name.base_offset).min(start);
@@ -230,13 +229,13 @@ impl<R: Rt> GroupSegments<R> {
         })
     }
 
-    /// One of them, open for as long as the answer lives, though its name may go.
+    /// Opens a segment. It stays readable while the handle lives, even if it is deleted.
     pub(crate) async fn open_held(&self, name: SegmentName) -> Result<Rc<SegmentFile<R>>> {
         let how = if self.state.borrow().active.as_ref().is_some_and(|a| a.name == name) { Open::ReadWrite } else { Open::Read };
         self.handles.file(self.key(name), how, || self.path(name)).await
     }
 
-    /// Checks every block of every segment: their checksums, and that they are what the indexes say.
+    /// Checks every block of every segment against its checksum and index entry.
     pub(crate) async fn verify(&self) -> Result<()> {
         let sealed = self.sealed();
         for s in &sealed {
@@ -264,7 +263,7 @@ impl<R: Rt> GroupSegments<R> {
                 let what = format!("a block from offset {} in term {} does not follow the one before", block.first_offset, block.term);
                 return Err(corrupt(&opened.file.path, block.position, u64::from(block.len), Damage(what)));
             }
-            // Who reads several blocks at once reads what lies between them, too.
+            // Multi-block reads include the gaps between blocks, so these must be readable too.
             if let Some(gap) = before.and_then(|b| block.position.checked_sub(b.end())).filter(|gap| *gap > 0) {
                 opened.file.read(block.position - gap, gap as usize).await?;
             }
@@ -293,7 +292,7 @@ impl<R: Rt> GroupSegments<R> {
         self.state.borrow().sealed.clone()
     }
 
-    /// No record has arrived later than now: corrects arrivals that were not known.
+    /// Clamps unknown and future arrival times to `now_ms`.
     pub(crate) fn bound_arrivals(&self, now_ms: i64) {
         let mut state = self.state.borrow_mut();
         let State { sealed, active, .. } = &mut *state;
@@ -301,7 +300,7 @@ impl<R: Rt> GroupSegments<R> {
         arrivals.chain(active.as_mut().map(|active| &mut active.arrived_ms)).for_each(|arrived_ms| *arrived_ms = now_ms.min(*arrived_ms));
     }
 
-    /// What retention needs to know of the growing segment, if it holds any offset.
+    /// Returns the active segment's retention metadata, if it has records.
     pub(crate) fn growing_part(&self) -> Option<Part> {
         let state = self.state.borrow();
         let active = state.active.as_ref().filter(|a| a.next_offset > a.name.base_offset)?;
@@ -309,12 +308,12 @@ impl<R: Rt> GroupSegments<R> {
         Some(Part { next_offset: active.next_offset, max_timestamp: newest.unwrap_or(i64::MAX), arrived_ms: active.arrived_ms })
     }
 
-    /// Whether the growing segment has blocks whose index was not read since the start: see [`GroupSegments::growing`].
+    /// Whether the active segment has blocks whose index is not yet loaded by `open_active`.
     pub(crate) fn is_unread(&self) -> bool {
         self.state.borrow().active.as_ref().is_some_and(|a| a.loaded.is_none() && a.position > HEADER_BYTES)
     }
 
-    /// What compaction needs to know of the growing segment, if it holds any offset.
+    /// Returns the active segment's compaction metadata, if it has records.
     pub(crate) fn unsealed(&self) -> Option<Unsealed> {
         let state = self.state.borrow();
         let active = state.active.as_ref().filter(|a| a.next_offset > a.name.base_offset)?;
@@ -322,20 +321,19 @@ impl<R: Rt> GroupSegments<R> {
         Some(Unsealed { bytes: active.position.saturating_sub(HEADER_BYTES), since_ms })
     }
 
-    /// The offset after the last one that the segments answer for; `None` without segments.
+    /// Returns the end offset of the segments; `None` if there are none.
     #[must_use]
     pub fn next_offset(&self) -> Option<Offset> {
         let state = self.state.borrow();
         state.active.as_ref().map(|a| a.next_offset).or_else(|| state.sealed.last().map(|s| s.next_offset))
     }
 
-    /// Appends entries that follow what is there, and syncs them; they answer up to `next_offset`. The mark is for the journal
-    /// to note. Seals the segment first if it is full or old, and begins another.
+    /// Appends and syncs the next entries, which end at `next_offset`. Rolls first if the active segment is full or old. Returns the mark to record in the journal.
     pub async fn append(&self, batch: Vec<Entry>, next_offset: Offset, config: &GroupConfig, level: i32, now_ms: i64) -> Result<Mark> {
         self.append_at(batch, next_offset, config, level, Times { now_ms, first_ms: now_ms, last_ms: now_ms }).await
     }
 
-    /// As [`GroupSegments::append`], for entries that arrived before.
+    /// Like [`GroupSegments::append`], with explicit arrival times.
     pub async fn append_at(
         &self,
         batch: Vec<Entry>,
@@ -349,7 +347,7 @@ impl<R: Rt> GroupSegments<R> {
         };
         let (base_offset, base_index, last_index) = (first.base_offset, first.index, last.index);
         let mut growing = self.growing().await?;
-        // An empty one, left by an append that failed, is never sealed: the next would have its name.
+        // Never seal an empty segment left by a failed append: the next one would have the same name.
         let full = |position: u64, created_ms: i64| {
             let age = now_ms.saturating_sub(created_ms);
             position > HEADER_BYTES && (position >= config.segment_bytes || age >= i64::try_from(config.segment_ms).unwrap_or(i64::MAX))
@@ -387,8 +385,9 @@ impl<R: Rt> GroupSegments<R> {
         Ok(Mark { name: active.name, position: active.position, next_offset })
     }
 
-    /// Writes a chunk and syncs it; its length in bytes and its blocks. Compresses on the pool. What is not compressed is packed here, block by
-    /// block, where the disk takes it: memory has run short, producers wait for it, and the pool may have others to work for.
+    /// Writes and syncs a chunk. Returns its length and its blocks.
+    ///
+    /// Compression runs on the thread pool. An uncompressed chunk is built on this core, directly in the I/O buffer: producers may be waiting for memory, and the pool may be busy.
     async fn write(
         &self,
         file: &SegmentFile<R>,
@@ -413,21 +412,21 @@ impl<R: Rt> GroupSegments<R> {
         let chunk = packer.finish(next_offset, &before);
         let len = chunk.bytes.len();
         if options.position == HEADER_BYTES {
-            // The header is to last, too. What lies before any later chunk was synced with the one before that.
+            // Sync the segment header. For later chunks, all preceding bytes are already synced.
             file.sync().await?;
         }
         file.append_synced(options.position, chunk.bytes).await?;
         Ok((len, chunk.index))
     }
 
-    /// How far the growing segment counts and when it was begun, once it is loaded.
+    /// Returns the active segment's length and creation time, if loaded.
     fn place(&self) -> Option<(u64, i64)> {
         let state = self.state.borrow();
         let active = state.active.as_ref()?;
         Some((active.position, active.loaded.as_ref()?.created_ms))
     }
 
-    /// Whether what grows holds no offset, but entries of Raft alone: the next segment would have its name.
+    /// Whether the active segment holds only Raft entries, so that the next one would have the same name.
     fn is_without_records(&self) -> bool {
         self.state.borrow().active.as_ref().is_some_and(|active| active.next_offset == active.name.base_offset)
     }
@@ -459,7 +458,7 @@ impl<R: Rt> GroupSegments<R> {
         Ok(file)
     }
 
-    /// The growing segment, open. After a start its index is gathered first, from the lists of its chunks.
+    /// Opens the active segment. The first call after startup loads its index from the block lists.
     pub(crate) async fn growing(&self) -> Result<Option<Opened<R>>> {
         let Some((name, position, next_offset)) = self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset)) else {
             return Ok(None);
@@ -476,24 +475,24 @@ impl<R: Rt> GroupSegments<R> {
             return Err(corrupt(&file.path, 0, position, Damage(what)));
         }
         {
-            // Somebody else may have been faster, and appended since: then that index is the longer one.
+            // Keep the index of a task that loaded it first: it may have appended since.
             let mut state = self.state.borrow_mut();
             if let Some(active) = state.active.as_mut().filter(|a| a.name == name && a.loaded.is_none()) {
                 active.loaded = Some(Loaded { created_ms: file.header.created_ms, index: Rc::new(index) });
             }
         }
-        // Sealed or deleted meanwhile: the caller looks again.
+        // `None` if it was sealed or deleted concurrently; the caller retries.
         Ok(self.index_of(name).map(|index| Opened { key, file, index }))
     }
 
-    /// The growing segment's index, if that is its name and it is loaded.
+    /// Returns the active segment's index, if it has this name and is loaded.
     fn index_of(&self, name: SegmentName) -> Option<Rc<Vec<BlockIndex>>> {
         let state = self.state.borrow();
         let active = state.active.as_ref().filter(|a| a.name == name)?;
         active.loaded.as_ref().map(|loaded| Rc::clone(&loaded.index))
     }
 
-    /// Ends the growing segment, which is `opened`, with a footer.
+    /// Seals the active segment, `opened`, by writing its footer.
     async fn seal(&self, opened: &Opened<R>) -> Result<()> {
         let facts = self.state.borrow().active.as_ref().map(|a| (a.position, a.next_offset, a.last_index));
         let Some((position, next_offset, last_index)) = facts else { return Ok(()) };
@@ -515,8 +514,7 @@ impl<R: Rt> GroupSegments<R> {
         Ok(())
     }
 
-    /// Seals the growing segment and begins an empty one, which the journal is to note: then compaction may take all that was settled so far. `None` if the growing
-    /// segment holds no offset.
+    /// Seals the active segment and starts an empty one. Once the journal records the returned mark, all flushed data can be compacted. Returns `None` if the active segment has no records.
     pub(crate) async fn roll(&self, now_ms: i64) -> Result<Option<Mark>> {
         let Some(opened) = self.growing().await?.filter(|_| !self.is_without_records()) else { return Ok(None) };
         self.seal(&opened).await?;
@@ -527,13 +525,14 @@ impl<R: Rt> GroupSegments<R> {
         Ok(Some(Mark { name, position: HEADER_BYTES, next_offset: last.next_offset }))
     }
 
-    /// Deletes segments that answer for nothing at or after `start`. The trim has been journaled and synced. One that was begun at
-    /// `start` stays, though it may hold entries of Raft alone as yet: the journal may know it by now.
+    /// Deletes the segments that end at or before `start`. The trim must be synced in the journal.
+    ///
+    /// Keeps an active segment based at `start` even if it holds only Raft entries, because the journal may refer to it.
     pub async fn remove_before(&self, start: Offset) -> Result<()> {
         self.remove_up_to(start, |active| active.name.base_offset < start).await
     }
 
-    /// As [`GroupSegments::remove_before`], where the journal knows no growing segment: what grows goes, too.
+    /// Like [`GroupSegments::remove_before`], but also deletes that active segment. Used when the journal refers to none.
     pub async fn remove_unknown(&self, start: Offset) -> Result<()> {
         self.remove_up_to(start, |_| true).await
     }
@@ -584,19 +583,18 @@ impl<R: Rt> GroupSegments<R> {
         self.handles.trash().take_all(&self.dir, names.iter().map(ToString::to_string)).await
     }
 
-    /// Whether all of these are still among the sealed segments, and to stay there.
+    /// Whether all of `segments` are still present and the group is not being dropped.
     pub(super) fn has(&self, segments: &[Sealed]) -> bool {
         let state = self.state.borrow();
         !self.doomed.get() && segments.iter().all(|s| state.sealed.iter().any(|have| have.name == s.name))
     }
 
-    /// Refuses if [`GroupSegments::has`] does not hold.
+    /// Fails unless [`GroupSegments::has`] holds.
     pub(super) fn must_have(&self, segments: &[Sealed]) -> Result<()> {
         if self.has(segments) { Ok(()) } else { Err(LogError::UnknownGroup { group: self.group }) }
     }
 
-    /// Puts `new`, which is synced and bears its name, in the place of `old`, which follow one another, and deletes those. If
-    /// one of them has been trimmed away meanwhile, or the group is to be dropped, `new` goes instead: false.
+    /// Replaces the consecutive segments `old` with the synced and renamed `new`, and deletes them. If one was trimmed or the group is being dropped, deletes `new` instead and returns false.
     pub(super) async fn replace(&self, old: &[Sealed], new: Sealed) -> Result<bool> {
         let all = self.has(old);
         let gone: Vec<SegmentName> = if all {

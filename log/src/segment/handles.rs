@@ -1,8 +1,6 @@
-//! What all groups of a home share to read their segments: open files, blocks read lately, blocks read ahead.
+//! Cache of open segment files, indexes and blocks, shared by all groups of a log directory.
 //!
-//! Ten thousand partitions must not hold ten thousand descriptors: of the files, growing ones too, at most so many are
-//! open, and the least recently used are closed. Fewer indexes of sealed ones are kept, which take more memory than a file that is open. Blocks are kept and
-//! read ahead within two budgets of bytes.
+//! Open files, including active segments, are limited by an LRU so that ten thousand partitions do not need ten thousand descriptors. Indexes of sealed segments are larger and have their own limit. Cached blocks and readahead each have a byte budget.
 
 use super::{
     ahead::{Ahead, Run},
@@ -21,49 +19,49 @@ use std::{
     rc::Rc,
 };
 
-/// A compaction may take so many times the memory of all blocks that are kept,
+/// Compaction memory as a multiple of the block cache size.
 const WORK_SHARE: usize = 8;
-/// and this much at the least, in bytes.
+/// Minimum compaction memory, in bytes.
 const WORK_BYTES_MIN: usize = 4 << 20;
-/// Of that a quarter is for the keys that it remembers; each takes so many bytes.
+/// Bytes per key in the key offset map, which gets a quarter of the compaction memory.
 const KEY_BYTES: usize = 27;
-/// Indexes of sealed segments that are kept: each takes some 60 bytes for each block of its segment.
+/// Maximum cached indexes of sealed segments; each takes about 60 bytes per block.
 const INDEXES_MAX: usize = 256;
 
 /// A segment, open, with its blocks in order.
 pub struct Opened<R: Rt> {
-    /// Which it is.
+    /// Cache key.
     pub key: Key,
     /// The file.
     pub file: Rc<SegmentFile<R>>,
-    /// Its blocks, as far as they count.
+    /// Index of its valid blocks.
     pub index: Rc<Vec<BlockIndex>>,
 }
 
-/// A segment of a group, and which row of segments it is in: a group whose history was replaced by a snapshot may have another one of the same name.
+/// Cache key of a segment: group, name and segment set id. The id distinguishes segments of the same name before and after a snapshot install.
 pub type Key = (GroupId, SegmentName, u64);
 /// A block of a segment, by its position.
 pub(super) type BlockKey = (Key, u64);
 
-/// See the module. Shared by all groups of a home.
+/// Open files, indexes and blocks of the segments of a log directory.
 pub struct Handles<R: Rt> {
     rt: R,
     open_max: usize,
     cache_bytes_max: usize,
-    /// What one compaction may take for what it unpacks.
+    /// Decompression memory limit of one compaction.
     work_bytes: usize,
     open: RefCell<Lru<Key, Rc<SegmentFile<R>>>>,
-    /// Of sealed segments that were asked for, whether they are open or not.
+    /// Indexes of recently read sealed segments, open or not.
     indexes: RefCell<Lru<Key, Rc<Vec<BlockIndex>>>>,
-    /// How often a segment was forgotten.
+    /// Number of `forget` calls, to detect a deletion during an open.
     forgotten: Cell<u64>,
-    /// Rows of segments so far.
+    /// Last assigned segment set id.
     rows: Cell<u64>,
     cache: RefCell<Cache>,
     ahead: Ahead,
     /// Shared by the reads of all files.
     lane: Rc<Lane<R>>,
-    /// Where files go that are in no use any more.
+    /// Receives deleted files.
     trash: Rc<Trash<R>>,
 }
 
@@ -95,24 +93,24 @@ impl<R: Rt> Handles<R> {
         }
     }
 
-    /// The door.
+    /// Returns the runtime.
     pub fn rt(&self) -> &R {
         &self.rt
     }
 
-    /// The number of a new row of segments: see [`Key`].
+    /// Allocates an id for a new segment set; see [`Key`].
     pub(super) fn begin_row(&self) -> u64 {
         self.rows.set(self.rows.get() + 1);
         self.rows.get()
     }
 
-    /// How far a compaction unpacks a batch; one that becomes larger stays as it is.
+    /// Returns the decompression limits for compaction. Larger batches are kept unchanged.
     pub(super) fn unpack_limits(&self) -> DecompressLimits {
         let usual = DecompressLimits::default();
         DecompressLimits { bytes_max: usual.bytes_max.min(self.work_bytes), ..usual }
     }
 
-    /// Keys that a compaction may remember at a time.
+    /// Returns the capacity of a compaction's key offset map.
     pub(super) fn keys_max(&self) -> usize {
         self.work_bytes / 4 / KEY_BYTES
     }
@@ -126,7 +124,7 @@ impl<R: Rt> Handles<R> {
         let path = path();
         let user = self.trash.user(&path);
         let file = Rc::new(SegmentFile::open(&self.rt, path, how, key.0).await?.on_lane(&self.lane).used_by(user));
-        // A file that was deleted while it was being opened must not answer for a later one of its name.
+        // Do not cache a file deleted during the open: a later file may reuse its name.
         if self.forgotten.get() == forgotten {
             self.hold(key, Rc::clone(&file), None);
         }
@@ -148,7 +146,7 @@ impl<R: Rt> Handles<R> {
         Ok(Opened { key, file, index })
     }
 
-    /// Keeps a file that its owner has opened, and its index if it is sealed, closing the least recently used ones past the bound.
+    /// Caches an open file, and its index if sealed, evicting the least recently used above the limit.
     pub fn hold(&self, key: Key, file: Rc<SegmentFile<R>>, index: Option<Rc<Vec<BlockIndex>>>) {
         let mut open = self.open.borrow_mut();
         open.insert(key, file);
@@ -168,18 +166,18 @@ impl<R: Rt> Handles<R> {
         }
     }
 
-    /// An unpacked block, if it was read lately.
+    /// Returns a cached, decompressed block.
     pub fn cached(&self, key: Key, position: u64) -> Option<Bytes> {
         self.cache.borrow_mut().blocks.get(&(key, position)).cloned()
     }
 
-    /// Keeps the raw entries of a block for the next reader.
+    /// Caches a decompressed block.
     pub fn keep(&self, key: Key, index: &BlockIndex, block: &Bytes) {
         if block.len() > self.cache_bytes_max / 4 {
             return;
         }
         let position = index.position;
-        // One that was not packed would keep the memory of all that was read with it.
+        // Copy an uncompressed block, which would otherwise pin the whole read buffer.
         let block = if index.is_raw() { Bytes::copy_from_slice(block) } else { block.clone() };
         let cache = &mut *self.cache.borrow_mut();
         cache.bytes += block.len();
@@ -191,28 +189,27 @@ impl<R: Rt> Handles<R> {
         }
     }
 
-    /// The blocks from `first` of the index on, of `bytes` raw bytes or a little more, if they have been read ahead.
+    /// Takes about `bytes` of prefetched blocks starting at block `first`, if available.
     pub(super) async fn read_ahead(&self, opened: &Opened<R>, first: usize, bytes: usize) -> Option<Run> {
         self.ahead.take(opened, first, bytes).await
     }
 
-    /// The blocks up to `next` of the index, not included, have been read, `bytes` raw bytes at a time: has what follows read
-    /// ahead if it looks like a replay.
+    /// Records a read of blocks `first..next` and, if it was sequential, prefetches runs of `bytes`.
     pub(super) fn went_on(&self, opened: &Opened<R>, first: usize, next: usize, bytes: usize) {
         self.ahead.went_on(&self.rt, opened, first, next, bytes);
     }
 
-    /// Turns for the reads of all files.
+    /// Returns the read limiter shared by all files.
     pub(crate) fn lane(&self) -> &Rc<Lane<R>> {
         &self.lane
     }
 
-    /// Where files go that are in no use any more.
+    /// Returns the trash for deleted files.
     pub(crate) fn trash(&self) -> &Rc<Trash<R>> {
         &self.trash
     }
 
-    /// Forgets a segment that goes.
+    /// Evicts everything cached for a deleted segment.
     pub fn forget(&self, key: Key) {
         self.forgotten.set(self.forgotten.get() + 1);
         self.open.borrow_mut().remove(&key);
@@ -224,7 +221,7 @@ impl<R: Rt> Handles<R> {
         }
     }
 
-    /// Raw bytes of blocks that have been read ahead, or are on their way.
+    /// Returns the uncompressed bytes of completed and in-flight readahead.
     pub fn ahead_bytes(&self) -> usize {
         self.ahead.bytes()
     }

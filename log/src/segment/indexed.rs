@@ -1,6 +1,6 @@
-//! Reading the segments of a group by index: what a replica has for others that lag.
+//! Reads segments by Raft index, to serve lagging followers.
 //!
-//! Compaction leaves holes between indexes and does not say which: what it has written has no entries to give, only records.
+//! Compacted segments cannot be read this way, because they do not record which indexes were removed.
 
 use super::{
     ahead::{RUN_RAW_BYTES_MAX, run_len},

@@ -1,4 +1,4 @@
-//! A segment, told to people. Works on plain bytes, so that a stopped node's files can be looked at with nothing running.
+//! Human-readable dump of a segment. Works on raw bytes, so it needs no running node.
 
 use super::{
     chunk::entries,
@@ -11,8 +11,7 @@ use millpond_batch::Header;
 use millpond_runtime::{GroupId, limits::BLOCK_BYTES};
 use std::fmt::Write;
 
-/// Describes the bytes of a segment file, line by line; `entries_too` lists each entry. Damage is told, not hidden, and the
-/// walk goes on at the next whole 4 KiB.
+/// Describes a segment file line by line; `entries_too` also lists each entry. Reports corruption and continues at the next 4 KiB boundary.
 #[must_use]
 pub fn describe(bytes: &[u8], entries_too: bool) -> String {
     let mut out = String::new();
@@ -71,7 +70,7 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
     out
 }
 
-/// The list that ends a chunk; how many bytes to go on.
+/// Describes a chunk's block list and returns the number of bytes to advance.
 fn describe_list(out: &mut String, group: GroupId, at: usize, bytes: &[u8]) -> usize {
     let list = list_len(bytes).and_then(|len| bytes.get(..len)).unwrap_or_default();
     let end = (at + list.len()) as u64;

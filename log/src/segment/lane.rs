@@ -1,38 +1,39 @@
-//! Turns for the reads of a home: enough at once to keep a fast disk busy, and one at a time while the journal is being written, since a
-//! flush waits behind every read that the disk has been given before it.
+//! Limits concurrent segment reads in a log directory.
+//!
+//! Allows enough reads to keep a fast disk busy, but only one while the journal is being written, because a commit queues behind all reads already submitted.
 
 use millpond_runtime::{Nanos, Rt};
 use std::cell::Cell;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Reads that a home has under way at once, of [`READ_BYTES_MAX`](super::file::READ_BYTES_MAX) each.
+/// Maximum concurrent reads, each of up to [`READ_BYTES_MAX`](super::file::READ_BYTES_MAX).
 const TURNS: u32 = 8;
-/// So long after a flush, in ns, reads make way for the next one.
+/// Time after a journal commit starts during which reads are serialized, in ns.
 const MAKE_WAY_FOR: Nanos = 20_000_000;
 
-/// See the module.
+/// Semaphore for segment reads that gives priority to journal writes.
 pub(crate) struct Lane<R> {
     rt: R,
     turns: Semaphore,
-    /// Until when reads make way.
+    /// Time until which reads are serialized.
     makes_way: Cell<Nanos>,
 }
 
-/// A read may be under way while this lives.
+/// Permit for one read.
 pub(super) type Turn<'a> = SemaphorePermit<'a>;
 
 impl<R: Rt> Lane<R> {
-    /// All turns are free.
+    /// Creates an unthrottled limiter.
     pub(super) fn new(rt: R) -> Self {
         Self { rt, turns: Semaphore::new(TURNS as usize), makes_way: Cell::new(0) }
     }
 
-    /// The journal is written now.
+    /// Serializes reads for a while; called before each journal write.
     pub(crate) fn make_way(&self) {
         self.makes_way.set(self.rt.mono() + MAKE_WAY_FOR);
     }
 
-    /// Waits for a turn, in the order of asking.
+    /// Waits for a permit, in FIFO order.
     pub(super) async fn turn(&self) -> Turn<'_> {
         let turns = if self.rt.mono() < self.makes_way.get() { TURNS } else { 1 };
         self.turns.acquire_many(turns).await.expect("nobody closes a lane")
@@ -50,7 +51,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn reads_go_side_by_side_but_one_by_one_while_the_journal_is_written() {
+    fn reads_are_serialized_while_the_journal_is_written() {
         let reads = |rt: SimRt| async move {
             let lane = Lane::new(rt.clone());
             let mut turns = Vec::new();

@@ -1,5 +1,4 @@
-//! The list at the end of each chunk: which blocks lie in it, and in whole chunks before it as far as there is room, so that
-//! a start finds the blocks of a growing segment from its end backwards and reads none of them.
+//! Block list at the end of each chunk. It indexes the chunk's blocks, and as many whole preceding chunks as fit in the padding. The index of an active segment is rebuilt by following the lists backwards, without reading any block.
 //!
 //! ```text
 //!   0      4         8
@@ -7,9 +6,7 @@
 //!   tail, the last 24 bytes of the chunk: | MPLT | tail crc | list crc | n u32 | position of the list u64 |
 //! ```
 //!
-//! The list follows the chunk's last block at once; `len` are its bytes, tail and all. Both checksums begin with the group and the
-//! position of the chunk's end (neither is written); the list's covers it up to the tail, the tail's its bytes from 8 on.
-//! The first block listed begins a chunk, so the list before ends where that block begins.
+//! The list directly follows the chunk's last block; `len` includes the tail. Both checksums start with the group id and the chunk's end position, which are not stored. The list CRC covers everything before the tail; the tail CRC covers the tail from byte 8. The first listed block starts a chunk, so the previous list ends at that block.
 
 use super::format::{BlockIndex, Damage, HEADER_BYTES, INDEX_ENTRY_BYTES};
 use bytes::BufMut;
@@ -19,7 +16,7 @@ use millpond_runtime::{GroupId, IoBuf, codec::Reader, limits::BLOCK_BYTES};
 const FRONT_BYTES: usize = 8;
 /// Bytes of the tail of a list.
 pub const LIST_TAIL_BYTES: usize = 24;
-/// Blocks before a chunk that its list may name: no more have room in what is left of 4 KiB.
+/// Maximum preceding blocks in a list: as many as fit in 4 KiB of padding.
 pub const BEFORE_MAX: usize = BLOCK_BYTES / INDEX_ENTRY_BYTES;
 
 const FRONT_MAGIC: [u8; 4] = *b"MPBL";
@@ -44,7 +41,7 @@ fn crc(group: GroupId, end: u64, covered: &[u8]) -> u32 {
     hash.finalize()
 }
 
-/// The last of `before`, in whole chunks and at most `room`. What it begins with may be cut out of a chunk.
+/// Returns the longest suffix of `before` that consists of whole chunks and has at most `space` blocks. `before` may start inside a chunk.
 fn whole_chunks(before: &[BlockIndex], room: usize) -> &[BlockIndex] {
     let begins_chunk = |at: usize| match at.checked_sub(1) {
         None => before[at].position == HEADER_BYTES,
@@ -55,14 +52,13 @@ fn whole_chunks(before: &[BlockIndex], room: usize) -> &[BlockIndex] {
     &before[from.unwrap_or(before.len())..]
 }
 
-/// Of the blocks so far, those that the list of the next chunk may name, and the one before them.
+/// Returns the blocks that the next chunk's list may include, plus the one before them.
 #[must_use]
 pub fn last_blocks(index: &[BlockIndex]) -> Vec<BlockIndex> {
     index[index.len().saturating_sub(BEFORE_MAX + 1)..].to_vec()
 }
 
-/// Ends the chunk `out`, which begins at `position` and holds `blocks`, with their list and zeros up to whole 4 KiB. Those of
-/// `before`, the blocks in front of the chunk, are listed as well as far as they need no 4 KiB more.
+/// Appends the list of `blocks` to the chunk `out`, which starts at `position`, and pads it to 4 KiB. Also lists preceding blocks from `before` that fit in the padding.
 pub fn end_chunk(group: GroupId, position: u64, blocks: &[BlockIndex], before: &[BlockIndex], out: &mut impl IoBuf) {
     let front = out.len();
     let used = listed(front, blocks.len());
@@ -86,7 +82,7 @@ pub fn end_chunk(group: GroupId, position: u64, blocks: &[BlockIndex], before: &
     out.put(&list);
 }
 
-/// Bytes of a chunk whose blocks take `blocks_bytes`, up to the end of its list without zeros.
+/// Returns the size of a chunk including its list, without padding.
 pub(super) fn listed(blocks_bytes: usize, blocks: usize) -> usize {
     blocks_bytes + FRONT_BYTES + blocks * INDEX_ENTRY_BYTES + LIST_TAIL_BYTES
 }
@@ -112,7 +108,7 @@ pub fn decode_list_tail(group: GroupId, end: u64, last: &[u8]) -> Result<ListTai
     Ok(tail)
 }
 
-/// Reads a whole list, from its front to its tail: blocks in order, of which the first begins a chunk.
+/// Decodes a list and checks that its blocks are in order and that the first starts a chunk.
 pub fn decode_list(group: GroupId, end: u64, tail: &ListTail, list: &[u8]) -> Result<Vec<BlockIndex>, Damage> {
     let Some(covered) = list.len().checked_sub(LIST_TAIL_BYTES).map(|len| &list[..len]) else {
         return Err(Damage("too short for a list of blocks".into()));

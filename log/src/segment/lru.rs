@@ -1,9 +1,9 @@
-//! A map that knows which of its entries was used least recently.
+//! A map ordered by recency of use.
 
 use millpond_runtime::FxHashMap;
 use std::{collections::BTreeMap, hash::Hash};
 
-/// See the module. It has no bound of its own: its owner counts, and asks for [`Lru::pop_oldest`].
+/// An unbounded LRU map. The owner enforces limits with [`Lru::pop_oldest`].
 pub(super) struct Lru<K, V> {
     entries: FxHashMap<K, (u64, V)>,
     by_age: BTreeMap<u64, K>,
@@ -22,7 +22,7 @@ impl<K: Copy + Eq + Hash, V> Lru<K, V> {
         self.entries.len()
     }
 
-    /// An entry, which becomes the youngest.
+    /// Returns an entry and marks it most recently used.
     pub(super) fn get(&mut self, key: &K) -> Option<&mut V> {
         let (age, value) = self.entries.get_mut(key)?;
         self.by_age.remove(age);
@@ -32,12 +32,12 @@ impl<K: Copy + Eq + Hash, V> Lru<K, V> {
         Some(value)
     }
 
-    /// An entry, which stays as old as it is.
+    /// Returns an entry without changing its recency.
     pub(super) fn peek(&self, key: &K) -> Option<&V> {
         self.entries.get(key).map(|(_, value)| value)
     }
 
-    /// Puts an entry as the youngest, and gives back what it replaces.
+    /// Inserts an entry as most recently used and returns the value it replaces.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let before = self.remove(&key);
         self.clock += 1;
@@ -65,7 +65,7 @@ impl<K: Copy + Eq + Hash, V> Lru<K, V> {
         self.remove(&key)
     }
 
-    /// Takes out all entries whose key `goes`.
+    /// Removes and returns all entries whose key matches `predicate`.
     pub(super) fn remove_where(&mut self, goes: impl Fn(&K) -> bool) -> Vec<V> {
         let keys: Vec<K> = self.by_age.values().filter(|key| goes(key)).copied().collect();
         keys.iter().filter_map(|key| self.remove(key)).collect()

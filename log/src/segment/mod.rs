@@ -5,15 +5,18 @@
 //!   chunk: | block header, data | block header, data | ... | list of blocks, to a whole 4 KiB |
 //! ```
 //!
-//! A chunk is what one settling run wrote, with one sync. The newest segment of a group grows, and how far it counts is
-//! said by the journal; all others are sealed: they end with a footer that holds the index. Nothing that counts is ever
-//! written again.
+//! A chunk is the output of one flush run, with one sync. The newest segment of a group is active, and the journal records its valid length. All others are sealed with a footer that holds the index. Valid data is never overwritten.
 //!
-//! In reading order: [`mod@format`] the bytes · [`chunk`] from entries to blocks · [`list`] which
-//! blocks there are · [`mod@file`] one segment · [`handles`] which files are
-//! open, over [`lru`] and [`ahead`], blocks on their way before anybody asks · [`group`] all segments of a group · [`read`]
-//! reading across them, [`indexed`] by Raft's index, [`terms`] by term · [`compact`] keeping the newest record of each key, over [`newest`] ·
-//! [`inspect`] showing them to people.
+//! - [`mod@format`]: on-disk layout
+//! - [`chunk`]: encoding entries into blocks
+//! - [`list`]: block lists of chunks
+//! - [`mod@file`]: one segment file
+//! - `cache`, `lru`, `readahead`: open files and cached blocks
+//! - `read_limiter`: bounding concurrent reads
+//! - [`group`]: all segments of a group
+//! - `read`, `indexed`, `terms`: lookup by offset or time, by Raft index and by term
+//! - [`compact`], `key_offset_map`: key compaction
+//! - [`inspect`]: human-readable dumps
 
 mod ahead;
 pub mod chunk;

@@ -1,6 +1,6 @@
-//! Which record of each key is the newest, within a bound of memory. Called by [`super::compact`].
+//! Finds the newest record of each key in bounded memory, for [`super::compact`].
 //!
-//! Keys are told apart by 128 bits of a hash with a secret of the run's own, so that nobody can choose keys that collide.
+//! Keys are identified by a 128-bit hash with a random seed per run, to keep clients from choosing colliding keys.
 
 use super::{
     ahead::run_len,
@@ -14,19 +14,19 @@ use millpond_batch::{DecompressLimits, records};
 use millpond_runtime::{Offset, Rt};
 use std::slice;
 
-/// Keys that one run remembers at a time: 64 MiB of them.
+/// Maximum keys in memory per run, about 64 MiB.
 pub(super) const KEYS_MAX: usize = 2_500_000;
 /// Raw bytes that are read at a time.
 pub(super) const READ_BYTES: usize = 1024 * 1024;
 
-/// The secret hash of keys.
+/// Seeded hash function for keys.
 #[derive(Clone, Copy)]
 struct Digest {
     basis: u128,
 }
 
 impl Digest {
-    /// FNV-1a with 128 bits, from a basis that nobody outside knows.
+    /// Returns the 128-bit FNV-1a hash with the random basis.
     fn of(self, key: &[u8]) -> u128 {
         let step = |hash: u128, byte: &u8| (hash ^ u128::from(*byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
         key.iter().fold(self.basis, step)
@@ -35,7 +35,7 @@ impl Digest {
 
 /// A table of keys and offsets that never grows: open addressing, at most nine tenths full.
 struct Keys {
-    /// Hash, and the offset plus one; 0 is a free place.
+    /// Hash halves and the offset plus one; 0 marks a free slot.
     slots: Vec<(u64, u64, u64)>,
     len: usize,
     keys_max: usize,
@@ -47,7 +47,7 @@ impl Keys {
         Self { slots: vec![(0, 0, 0); keys_max + keys_max / 9 + 1], len: 0, keys_max }
     }
 
-    /// Where a key is, or would be.
+    /// Returns the key's slot, or the free slot it would take.
     fn place(&self, digest: u128) -> usize {
         let (high, low) = ((digest >> 64) as u64, digest as u64);
         let n = self.slots.len() as u64;
@@ -58,7 +58,7 @@ impl Keys {
         at
     }
 
-    /// Remembers that a key has a record at `offset`; false if there is no room for another key.
+    /// Records a key at `offset`. Returns false if the key is new and the table is full.
     fn insert(&mut self, digest: u128, offset: u64) -> bool {
         let at = self.place(digest);
         if self.slots[at].2 == 0 {
@@ -71,21 +71,21 @@ impl Keys {
         true
     }
 
-    /// Whether a key has a record behind `offset`.
+    /// Whether a key has a record after `offset`.
     fn supersedes(&self, digest: u128, offset: u64) -> bool {
         self.slots[self.place(digest)].2 > offset + 1
     }
 }
 
-/// What is known after looking through the segments.
+/// Result of scanning the segments.
 enum Found {
     /// The newest offset of every key of the dirty segments.
     Keys(Keys),
-    /// A bit for each record with a key, in the order of the log: it is superseded.
+    /// One bit per keyed record in log order, set if the record is superseded.
     Marks(Vec<u64>),
 }
 
-/// See the module.
+/// Determines which records are superseded by a later record with the same key.
 pub(super) struct Newest {
     digest: Digest,
     found: Found,
@@ -100,8 +100,7 @@ struct Keyed {
 }
 
 impl Newest {
-    /// Looks through the dirty ones of `chosen`. Also how many of `chosen`, from the first on, the answer is good for: all of
-    /// them, or as many as the budget allows, but one dirty one at least.
+    /// Scans the dirty segments of `chosen`. Also returns the length of the prefix of `chosen` that the map covers, which depends on the budget but includes at least one dirty segment.
     pub(super) async fn find<R: Rt>(group: &GroupSegments<R>, chosen: &[Sealed], budget: Budget) -> Result<(Self, usize)> {
         let rt = group.handles().rt();
         let digest = Digest { basis: u128::from(rt.rand()) << 64 | u128::from(rt.rand()) };
@@ -115,7 +114,7 @@ impl Newest {
             };
             if !fits {
                 if done > 0 {
-                    // What is remembered of this one is true all the same.
+                    // The keys collected from this partly scanned segment are still valid.
                     return Ok((Self { digest, found: Found::Keys(keys) }, n));
                 }
                 drop(keys);
@@ -126,12 +125,12 @@ impl Newest {
         Ok((Self { digest, found: Found::Keys(keys) }, chosen.len()))
     }
 
-    /// Whether segments that go leave the answer good for the others: marks count the records of all.
+    /// Whether the map stays valid if segments are trimmed. The bitmap does not, since it numbers the records of all segments.
     pub(super) fn outlives_a_trim(&self) -> bool {
         matches!(self.found, Found::Keys(_))
     }
 
-    /// Whether a record stays: the one at `offset` with `key`, which is number `ordinal` of the records with keys.
+    /// Whether to keep the record with `key` at `offset`; `ordinal` is its position among the keyed records.
     pub(super) fn keeps(&self, ordinal: u64, key: &[u8], offset: Offset) -> bool {
         match &self.found {
             Found::Keys(keys) => !keys.supersedes(self.digest.of(key), offset.0),
@@ -140,7 +139,7 @@ impl Newest {
     }
 }
 
-/// Marks what the last of `segments`, the only dirty one, supersedes, with a share of the keys in memory at a time.
+/// Builds the bitmap of records superseded by the last of `segments`, the only dirty one, one hash partition of the keys at a time.
 async fn in_rounds<R: Rt>(group: &GroupSegments<R>, segments: &[Sealed], digest: Digest, budget: Budget) -> Result<Vec<u64>> {
     let Some(dirty) = segments.last() else { return Ok(Vec::new()) };
     let mut marks: Vec<u64> = Vec::new();
@@ -149,7 +148,7 @@ async fn in_rounds<R: Rt>(group: &GroupSegments<R>, segments: &[Sealed], digest:
         let mine = |k: &Keyed| k.digest % shares == share;
         let mut keys = Keys::new(budget.keys_max);
         if !walk(group, dirty, digest, |k| k.uncertain || !mine(k) || keys.insert(k.digest, k.offset)).await? {
-            // Marks that were made are true; smaller shares find the others.
+            // Restart with smaller partitions; the existing marks stay valid.
             (shares, share) = (shares * 2, 0);
             continue;
         }
@@ -172,7 +171,7 @@ async fn in_rounds<R: Rt>(group: &GroupSegments<R>, segments: &[Sealed], digest:
     Ok(marks)
 }
 
-/// Shows all records with keys of a segment until `see` answers false; that answer.
+/// Calls `visit` for each keyed record of a segment. Stops and returns false if `visit` does.
 async fn walk<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed, digest: Digest, mut see: impl FnMut(&Keyed) -> bool) -> Result<bool> {
     let rt = group.handles().rt();
     let limits = group.handles().unpack_limits();
@@ -194,7 +193,7 @@ async fn walk<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed, digest: Digest, 
     Ok(true)
 }
 
-/// The records with keys of a batch: none of a marker, and none of a batch that cannot be parsed to its end.
+/// Returns the keyed records of a batch; none for a control batch or an unparsable one.
 fn keyed(batch: &Bytes, digest: Digest, limits: DecompressLimits) -> Vec<Keyed> {
     let Ok(all) = records(batch, limits) else { return Vec::new() };
     if all.header().is_control() {

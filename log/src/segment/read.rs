@@ -1,7 +1,6 @@
 //! Reading across the segments of a group: by offset, and by time.
 //!
-//! A reader never waits for an append, nor an append for a reader: blocks that count are never written again, and a
-//! reader holds the index as it was when it came.
+//! Reads and appends do not block each other: valid blocks are immutable, and each reader holds a snapshot of the index.
 
 use super::{
     ahead::{RUN_RAW_BYTES_MAX, Run, run_len},
@@ -23,7 +22,7 @@ use millpond_batch::{
 };
 use millpond_runtime::{Index, Offset, Rt};
 
-/// Less than this part of a block is copied, as a numerator and a denominator.
+/// Fraction of a block (numerator, denominator) below which a read copies its batches.
 const KEPT_PART: (usize, usize) = (3, 4);
 
 /// A segment as a reader sees it.
@@ -36,7 +35,7 @@ struct Source<R: Rt> {
 }
 
 impl<R: Rt> GroupSegments<R> {
-    /// The segment that answers for `from`; `None` past the last one.
+    /// Opens the segment that covers `from`; `None` past the last one.
     async fn source(&self, from: Offset) -> Result<Option<Source<R>>> {
         let Some((opened, sealed)) = self.first_past(|next_offset, _| next_offset <= from).await? else { return Ok(None) };
         let newest = || opened.index.iter().map(|b| b.max_timestamp).max().unwrap_or(i64::MIN);
@@ -44,8 +43,7 @@ impl<R: Rt> GroupSegments<R> {
         Ok(Some(Source { opened, sealed_until: sealed.map(|s| s.next_offset), max_timestamp }))
     }
 
-    /// The first segment that does not end too early, by the offset after its last one and its last index, and what is known of it if it is
-    /// sealed.
+    /// Opens the first segment for which `too_early(next_offset, last_index)` is false. Also returns its metadata if it is sealed.
     pub(super) async fn first_past(&self, too_early: impl Fn(Offset, Index) -> bool) -> Result<Option<(Opened<R>, Option<Sealed>)>> {
         loop {
             let sealed = {
@@ -59,7 +57,7 @@ impl<R: Rt> GroupSegments<R> {
             if self.state.borrow().active.as_ref().is_none_or(|a| too_early(a.next_offset, a.last_index)) {
                 return Ok(None);
             }
-            // Sealed or deleted while it was being opened: look again.
+            // Retry if it was sealed or deleted while being opened.
             if let Some(opened) = self.growing().await? {
                 return Ok(Some((opened, None)));
             }
@@ -74,7 +72,7 @@ impl<R: Rt> GroupSegments<R> {
             let Some(source) = self.source(out.next).await? else { break };
             let run = self.read_run(&source.opened, out.next, limits.bytes_max.saturating_sub(bytes)).await?;
             if run.is_empty() {
-                // Nothing but a hole is left of this segment.
+                // The rest of this segment was compacted away.
                 match source.sealed_until {
                     Some(next) => out.next = next,
                     None => break,
@@ -90,7 +88,7 @@ impl<R: Rt> GroupSegments<R> {
         Ok(out)
     }
 
-    /// The blocks from the one that answers for `from` on, about as many as `bytes` need.
+    /// Reads about `bytes` of blocks, starting with the one that covers `from`.
     async fn read_run(&self, opened: &Opened<R>, from: Offset, bytes: usize) -> Result<Run> {
         let (handles, index) = (self.handles(), &opened.index);
         let bytes = bytes.min(RUN_RAW_BYTES_MAX);
@@ -107,7 +105,7 @@ impl<R: Rt> GroupSegments<R> {
                 wanted.iter().copied().zip(unpacked).collect()
             }
         };
-        // Only the last one is likely to be asked for again: by the reader who stops inside it.
+        // Cache only the last block: a read that stops inside it will need it again.
         if let Some((block, raw)) = run.last() {
             handles.keep(opened.key, block, raw);
         }
@@ -117,7 +115,7 @@ impl<R: Rt> GroupSegments<R> {
 
     /// The first record at or after `from` whose timestamp is at least `ms`: its offset and timestamp.
     ///
-    /// Being the first in the order of offsets, it never lies before the one found for an earlier time.
+    /// The offset found never decreases as `ms` increases.
     pub async fn find_time(&self, ms: i64, from: Offset) -> Result<Option<(Offset, i64)>> {
         let mut at = from;
         loop {
@@ -169,8 +167,9 @@ impl<R: Rt> Opened<R> {
     }
 }
 
-/// Takes what is wanted of a block; true once the limits are reached. If that is little of it, it is copied, so that it does not keep
-/// all of the block: whoever reads accounts for what it got.
+/// Collects the wanted batches of a block and returns true once the limits are reached.
+///
+/// A small selection is copied so that it does not pin the block: callers account only for the bytes returned.
 fn collect(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, out: &mut ReadOut) -> bool {
     let (first, before) = (out.batches.len(), *bytes);
     let done = take(raw, block, limits, bytes, out);
@@ -188,7 +187,7 @@ fn take(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, 
         }
         let over = *bytes > 0 && *bytes + payload.len() > limits.bytes_max;
         if header.base_offset >= limits.end.0 || over {
-            // What lies before it has been compacted away: nothing of it is left to be read.
+            // Skip any compaction gap before this batch.
             out.next = out.next.max(Offset(header.base_offset).min(limits.end));
             return true;
         }
@@ -200,8 +199,9 @@ fn take(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, 
     false
 }
 
-/// Whether records may have a timestamp of at least `ms`, by the largest that a segment or block says they have: `i64::MIN` if they
-/// have none. Segments of earlier versions say -1 where a producer left it out.
+/// Whether a segment or block with this max timestamp may have records at or after `ms`.
+///
+/// The max timestamp is `i64::MIN` if there is none. Segments of earlier versions store -1 if a producer omitted it.
 pub(crate) fn may_reach(max_timestamp: i64, ms: i64) -> bool {
     max_timestamp >= ms || max_timestamp == -1
 }
@@ -212,7 +212,7 @@ pub(crate) fn first_at(batch: &Bytes, ms: i64, from: Offset) -> Option<(Offset, 
     let header = Header::parse(batch).ok().filter(may_match)?;
     match scan::find(batch, DecompressLimits::default(), |offset, timestamp| timestamp >= ms && offset >= from.0) {
         Ok(found) => found.map(|(offset, timestamp)| (Offset(offset), timestamp)),
-        // What its producer packed badly is found by its batch.
+        // For an unparsable batch, fall back to its header.
         Err(_) => Some((Offset(header.base_offset).max(from), header.max_timestamp)),
     }
 }

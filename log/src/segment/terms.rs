@@ -1,4 +1,4 @@
-//! Terms in the segments of a group: where one begins, and which one a record is of.
+//! Term lookups in the segments of a group.
 
 use super::{chunk::entries, group::GroupSegments};
 use crate::{entry::EntryKind, error::Result};
@@ -6,8 +6,7 @@ use millpond_batch::Header;
 use millpond_runtime::{Index, Offset, Rt, Term};
 
 impl<R: Rt> GroupSegments<R> {
-    /// The offset at which the first entry of a term later than `term` begins, whose index was `index`; `None` where the segments end before it. After
-    /// compaction it may be a later one, not an earlier.
+    /// Returns the offset of entry `index`, the first with a term after `term`; `None` if the segments end before it. After compaction the result may be too high but never too low.
     pub async fn offset_after_term(&self, index: Index, term: Term) -> Result<Option<Offset>> {
         let Some((opened, sealed)) = self.first_past(|_, last_index| last_index < index).await? else { return Ok(None) };
         let (_, name, _) = opened.key;
@@ -18,14 +17,14 @@ impl<R: Rt> GroupSegments<R> {
         if name.generation == 0 {
             return Ok(Some(first.first_offset));
         }
-        // Its block may answer for a hole before it, too, in which the earlier term had its last records.
+        // The block's range may start with a compaction gap that held the last records of the earlier term.
         let raw = opened.block(self.handles().rt(), first).await?;
         let batch = entries(&raw).flatten().find(|(kind, _)| *kind == EntryKind::Batch);
         let header = batch.and_then(|(_, batch)| Header::parse(&batch).ok());
         Ok(Some(header.map_or(first.next_offset, |header| Offset(header.base_offset))))
     }
 
-    /// The term of the record at an offset, or of what follows where there is none any more; `None` where the segments end.
+    /// Returns the term of the first retained record at or after `offset`; `None` past the segments.
     pub async fn term_at(&self, offset: Offset) -> Result<Option<Term>> {
         let Some((opened, _)) = self.first_past(|next_offset, _| next_offset <= offset).await? else { return Ok(None) };
         let at = opened.index.partition_point(|block| block.next_offset <= offset);

@@ -40,7 +40,7 @@ fn batch(base: u64, rows: &[Row<'_>]) -> Bytes {
     bytes.freeze()
 }
 
-/// Entries from offset `base` on, of `n` records each time, with `value` bytes each.
+/// Returns `count` single-record entries from offset `base`, with values of `value` bytes.
 fn some(base: u64, count: u64, value: usize) -> Vec<Entry> {
     let value: Vec<u8> = (0..value).map(|n| (n * 7 % 251) as u8).collect();
     (0..count)
@@ -80,7 +80,7 @@ fn offsets(out: &crate::log::ReadOut) -> Vec<u64> {
 }
 
 async fn fill(group: &GroupSegments<SimRt>, runs: u64, each: u64, value: usize) -> Mark {
-    // The home's own directories are there for good before a group is.
+    // Parent directories are durable before any group exists.
     let rt = group.handles().rt();
     rt.create_dir_all("/groups".as_ref()).await.expect("create");
     rt.sync_dir("/".as_ref()).await.expect("sync");
@@ -98,7 +98,7 @@ async fn reopen(rt: &SimRt, mark: Mark, start: u64) -> Result<GroupSegments<SimR
 }
 
 #[test]
-fn a_lone_record_stays_small() {
+fn single_record_batches_have_low_overhead() {
     let value = [b'x'; 128];
     let entries: Vec<_> = (0..1000_u64)
         .map(|n| Entry {
@@ -116,7 +116,7 @@ fn a_lone_record_stays_small() {
 }
 
 #[test]
-fn what_is_appended_is_read_across_segments_and_starts() {
+fn appends_are_readable_across_segments_and_restarts() {
     on_sim(|rt| async move {
         let group = fresh(&rt);
         let mark = fill(&group, 12, 100, 200).await;
@@ -166,10 +166,9 @@ fn trimmed_segments_go_and_stay_gone() {
     });
 }
 
-/// A trim is noted, what grows begins anew where it ends, with entries of Raft alone, and is noted; then the trim is carried out. Found by
-/// the simulator of clusters (its seed 39374): the segment was gone that the journal knew, and the node did not start again.
+/// A trim is journaled, a new segment with only Raft entries starts at the trim offset and is journaled, and then the trim's deletion runs. Regression from the cluster simulator (seed 39374): the new segment was deleted and the node failed to start.
 #[test]
-fn a_late_trim_leaves_the_segment_that_was_begun_at_its_end() {
+fn delayed_trim_keeps_the_segment_based_at_its_offset() {
     on_sim(|rt| async move {
         let group = fresh(&rt);
         fill(&group, 3, 10, 200).await;
@@ -186,11 +185,11 @@ fn a_late_trim_leaves_the_segment_that_was_begun_at_its_end() {
 }
 
 #[test]
-fn files_that_the_journal_does_not_know_are_removed_and_written_anew() {
+fn segments_unknown_to_the_journal_are_removed_and_rewritten() {
     on_sim(|rt| async move {
         let group = fresh(&rt);
         let mark = fill(&group, 3, 100, 100).await;
-        // Appended and even sealed, but never noted: the crash came between.
+        // Appended and sealed, but the node crashes before the journal records it.
         for run in 3..9 {
             group.append(some(run * 100, 100, 300), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
         }
@@ -204,10 +203,9 @@ fn files_that_the_journal_does_not_know_are_removed_and_written_anew() {
     });
 }
 
-/// Whatever byte of what counts is flipped, reading says which file and about where, and never gives other records.
-/// A full disk let a segment be begun and nothing be written to it; a trim went past it before the next try.
+/// A full disk left an empty segment file, and a trim passed it before the retry.
 #[test]
-fn what_lies_before_the_start_is_removed_unread() {
+fn segments_before_the_start_are_removed_unread() {
     on_sim(|rt| async move {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
@@ -227,7 +225,7 @@ fn what_lies_before_the_start_is_removed_unread() {
 }
 
 #[test]
-fn rot_is_told_and_never_served() {
+fn corruption_is_reported_and_never_served() {
     let sim = Sim::new(3);
     let mark = sim
         .block_on(NODE, |rt| async move {
@@ -265,7 +263,7 @@ fn rot_is_told_and_never_served() {
 }
 
 #[test]
-fn a_block_in_the_wrong_place_is_no_block() {
+fn misdirected_block_is_rejected() {
     let entries = some(0, 10, 50);
     let chunk = |position| encode_chunk(&entries, Offset(10), ChunkOptions { group: GROUP, position, level: 1 }, &[]);
     assert!(format::check_block(GROUP, 4096, &chunk(4096).bytes).is_ok());
@@ -274,7 +272,7 @@ fn a_block_in_the_wrong_place_is_no_block() {
 }
 
 #[test]
-fn people_can_look_at_a_segment() {
+fn inspect_describes_a_segment() {
     on_sim(|rt| async move {
         let group = fresh(&rt);
         fill(&group, 8, 100, 200).await;
@@ -301,7 +299,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn blocks_come_back(sizes in proptest::collection::vec(0..20_000_usize, 1..60), level in 0..4, every in 1..40_usize) {
+    fn blocks_round_trip(sizes in proptest::collection::vec(0..20_000_usize, 1..60), level in 0..4, every in 1..40_usize) {
         let mut all = Vec::new();
         for (n, size) in sizes.iter().enumerate() {
             let mut one = some(n as u64, 1, *size);

@@ -1,4 +1,4 @@
-//! Putting a snapshot in the place of all that a replica has.
+//! Replaces a replica's state with a received snapshot.
 
 use super::{Manifest, Received};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_runtime::Rt;
 
-/// A snapshot that may be installed at once.
+/// A received snapshot with the claim needed to install it.
 pub struct Ready<R: Rt> {
     received: Received<R>,
     _claim: Claim<R>,
@@ -24,13 +24,13 @@ impl<R: Rt> Ready<R> {
         Self { received, _claim: claim }
     }
 
-    /// What it consists of.
+    /// Returns the manifest.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.received.manifest
     }
 
-    /// Not now: others may append again.
+    /// Postpones the install and releases the claim, so that flushing can resume.
     #[must_use]
     pub fn later(self) -> Received<R> {
         self.received
@@ -38,13 +38,12 @@ impl<R: Rt> Ready<R> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Puts a snapshot in the place of all that its replica has: entries, segments, producers, members. `members` are those of the snapshot, as this
-    /// replica keeps them. The replica keeps its settings, what it has promised in its term, and whatever it has trimmed. Readers see what
-    /// they saw, and all of the snapshot at once when the place is synced.
+    /// Replaces a replica's entries, segments, producers and members with a snapshot.
+    ///
+    /// `members` is the snapshot's membership as this replica stores it. The replica keeps its settings, its vote in the current term and any higher log start offset. The snapshot becomes readable atomically when the returned LSN is synced.
     ///
     /// # Errors
-    /// [`LogError::Replica`] if the replica has committed as much already; [`LogError::Full`] if the journal has no room, to be tried again with what
-    /// is given back.
+    /// [`LogError::Replica`] if the replica has already committed the snapshot's index. [`LogError::Full`] if the journal is full; retry with the returned snapshot.
     pub fn install(&self, ready: Ready<R>, members: Bytes) -> Result<Lsn, Box<(LogError, Received<R>)>> {
         let next = match self.after_install(&ready, members) {
             Ok(next) => next,
@@ -71,7 +70,7 @@ impl<R: Rt> Log<R> {
         Ok(lsn)
     }
 
-    /// The group as it will be.
+    /// Computes the group's state after the install.
     fn after_install(&self, ready: &Ready<R>, members: Bytes) -> Result<Group> {
         let Received { group, manifest: m, installs, .. } = &ready.received;
         let group = *group;

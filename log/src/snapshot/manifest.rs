@@ -1,4 +1,4 @@
-//! What a snapshot consists of, as it is sent between nodes. Pure.
+//! Snapshot manifest and its wire format. No I/O.
 //!
 //! ```text
 //!   | version u8 = 1 | index u64 | term u64 | start offset u64 | next offset u64 | max timestamp i64 (i64::MIN none) | members | terms | producers |
@@ -27,11 +27,11 @@ pub const MANIFEST_BYTES_MAX: usize = 24 << 20;
 pub struct SnapshotFile {
     /// Its name.
     pub name: SegmentName,
-    /// Bytes of it that count: whole blocks.
+    /// Valid length in bytes, a whole number of blocks.
     pub bytes: u64,
 }
 
-/// See the module. Whoever has this and its files has the log up to `index`, of which nothing before `start_offset` is retained.
+/// Metadata of a snapshot. With its files it holds the log from `start_offset` up to entry `index`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The last entry that is in it.
@@ -44,11 +44,11 @@ pub struct Manifest {
     pub next_offset: Offset,
     /// The largest timestamp appended so far.
     pub max_timestamp: Option<i64>,
-    /// Who the members are as of that entry.
+    /// Membership as of `index`.
     pub members: Members,
     pub(crate) terms: Terms,
     pub(crate) producers: Producers,
-    /// Segments, oldest first: the last one grows, all others are sealed. Without any, nothing is retained.
+    /// Segments, oldest first; the last is active and the others are sealed. Empty if nothing is retained.
     pub files: Vec<SnapshotFile>,
 }
 
@@ -59,7 +59,7 @@ impl Manifest {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// Where the log's segments end.
+    /// Returns the snapshot's flush position.
     pub(crate) fn settled(&self) -> Settled {
         let segment = self.files.last().map(|last| SegmentMark {
             base_offset: last.name.base_offset,
@@ -90,7 +90,7 @@ impl Manifest {
         out.into()
     }
 
-    /// Reads what [`Manifest::encode`] wrote, and refuses what no snapshot is.
+    /// Decodes and validates a manifest.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let shape = |what: String| Err(FormatError::Shape { what: format!("a snapshot's manifest: {what}") });
         let mut r = Reader::new(bytes);
@@ -126,7 +126,7 @@ impl Manifest {
         }
     }
 
-    /// Why it cannot be.
+    /// Returns the reason the manifest is invalid, if it is.
     fn wrong(&self) -> Option<&'static str> {
         let bound = i64::MAX as u64;
         if self.index.0 == 0 || self.index.0 > bound || self.next_offset.0 > bound || self.start_offset > self.next_offset {

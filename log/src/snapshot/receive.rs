@@ -1,4 +1,4 @@
-//! Receiving a snapshot: files into a directory that does not count yet.
+//! Receives a snapshot's files into a staging directory.
 
 use super::{Manifest, install::Ready};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 use millpond_runtime::{File, GroupId, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
 use std::{path::PathBuf, rc::Rc};
 
-/// A snapshot on its way here. Whoever gives it up calls [`Receiving::abandon`]; what a crash leaves goes at the next start.
+/// A snapshot being received. Cancel with [`Receiving::abandon`]; after a crash, startup removes its files.
 pub struct Receiving<R: Rt> {
     home: Rc<Home<R>>,
     group: GroupId,
@@ -25,7 +25,7 @@ pub struct Receiving<R: Rt> {
     claim: Claim<R>,
 }
 
-/// A snapshot that is here, on stable media and checked; nothing counts of it yet.
+/// A snapshot that is received, synced and verified, but not yet installed.
 pub struct Received<R: Rt> {
     pub(super) home: Rc<Home<R>>,
     pub(super) group: GroupId,
@@ -36,7 +36,7 @@ pub struct Received<R: Rt> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Makes ready to receive a snapshot of a replica that lives here, one at a time.
+    /// Starts receiving a snapshot for a local replica, at most one per group.
     ///
     /// # Errors
     /// [`LogError::Full`] if another one is being received, [`LogError::DiskFull`] if it would leave less than the reserve.
@@ -51,7 +51,7 @@ impl<R: Rt> Log<R> {
         };
         home.refuse_if_short(manifest.bytes(), home.config().disk_reserve_bytes).await?;
         let dir = home.store.dir_of(group, installs);
-        // What an earlier receipt has left, which came to nothing.
+        // Remove the remains of an earlier failed transfer.
         GroupSegments::new(home.store.handles().clone(), dir.clone(), group).remove_all().await?;
         home.rt.create_dir_all(&dir).await?;
         Ok(Receiving { home, group, manifest, dir, installs, file: 0, position: 0, open: None, claim })
@@ -59,14 +59,14 @@ impl<R: Rt> Log<R> {
 }
 
 impl<R: Rt> Receiving<R> {
-    /// What is wanted next: the file, counted from 0, the byte of it, and how many bytes are left of it. `None` once all is here.
+    /// Returns the next file's number (from 0), the position in it and its remaining bytes; `None` when complete.
     #[must_use]
     pub fn wanted(&self) -> Option<(usize, u64, u64)> {
         let file = self.manifest.files.get(self.file)?;
         Some((self.file, self.position, file.bytes - self.position))
     }
 
-    /// Writes what was wanted: whole blocks of 4096 bytes, no more than are left of the file.
+    /// Writes the next bytes: whole 4096-byte blocks, at most the rest of the current file.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let (Some((_, position, left)), Some(file)) = (self.wanted(), self.manifest.files.get(self.file)) else {
             return Err(self.wrong("more bytes than it has".into()));
@@ -93,7 +93,7 @@ impl<R: Rt> Receiving<R> {
         Ok(())
     }
 
-    /// Makes what came last, and checks it from end to end, as far as it can be checked without unpacking it.
+    /// Makes the files durable and verifies all blocks, without decompressing them.
     pub async fn finish(self) -> Result<Received<R>> {
         if self.wanted().is_some() {
             return Err(self.wrong("not all of it is here".into()));
@@ -108,7 +108,7 @@ impl<R: Rt> Receiving<R> {
             position: last.bytes,
             next_offset: m.next_offset,
         });
-        // As a start would find it.
+        // Open the segments as startup would.
         let handles = self.home.store.handles().clone();
         let segments = GroupSegments::open(handles, self.dir.clone(), self.group, mark, m.index, m.start_offset).await?;
         segments.verify().await?;
@@ -116,13 +116,13 @@ impl<R: Rt> Receiving<R> {
         Ok(Received { home, group, manifest, installs, segments: Rc::new(segments), _claim: claim })
     }
 
-    /// Removes what has come.
+    /// Removes the files received so far.
     pub async fn abandon(self) -> Result<()> {
         drop(self.open);
         GroupSegments::new(self.home.store.handles().clone(), self.dir.clone(), self.group).remove_all().await
     }
 
-    /// After a sync that failed nobody knows what lasts.
+    /// Halts the node if a sync failed, since the state of the disk is then unknown.
     fn lasts(&self, synced: Result<(), IoError>) {
         if let Err(error) = synced {
             self.home.fail(&format!("receiving a snapshot of group {}: {error}", self.group));
@@ -135,19 +135,19 @@ impl<R: Rt> Receiving<R> {
 }
 
 impl<R: Rt> Received<R> {
-    /// What it consists of.
+    /// Returns the manifest.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Waits until nobody appends to the replica's segments or removes any: it is to be installed at once, or the replica settles nothing.
+    /// Waits for the claim on the replica's segments. Install promptly: the replica cannot flush while it is held.
     pub async fn ready(self) -> Ready<R> {
         let claim = self.home.store.claim_soon(self.group).await;
         Ready::new(self, claim)
     }
 
-    /// Removes it.
+    /// Removes the received files.
     pub async fn abandon(self) -> Result<()> {
         self.segments.remove_all().await
     }

@@ -14,23 +14,24 @@ use bytes::Bytes;
 use millpond_runtime::{GroupId, Offset, Rt};
 use std::rc::Rc;
 
-/// A snapshot of a replica that can be read for as long as this lives: its segments are open, and stay readable when retention or compaction
-/// removes their names. Their disk space is free again once this is dropped.
+/// A readable snapshot of a replica.
+///
+/// Holds its segments open, so they stay readable if retention or compaction deletes them. Their disk space is freed on drop.
 pub struct Snapshot<R: Rt> {
-    /// What it consists of.
+    /// The snapshot's manifest.
     pub manifest: Manifest,
     encoded: Bytes,
     files: Vec<Rc<SegmentFile<R>>>,
 }
 
 impl<R: Rt> Snapshot<R> {
-    /// Bytes of its manifest, by which its files are found.
+    /// Returns the encoded manifest.
     #[must_use]
     pub fn manifest_bytes(&self) -> &Bytes {
         &self.encoded
     }
 
-    /// `len` bytes at `position` of a file, counted from 0; fewer if it ends before, and none if there is no such place.
+    /// Reads up to `len` bytes at `position` of file number `file` (from 0). Returns no bytes if out of range.
     pub async fn read(&self, file: usize, position: u64, len: usize) -> Result<Vec<u8>> {
         let (Some(listed), Some(open)) = (self.manifest.files.get(file), self.files.get(file)) else { return Ok(Vec::new()) };
         let left = listed.bytes.saturating_sub(position);
@@ -40,11 +41,10 @@ impl<R: Rt> Snapshot<R> {
 }
 
 impl<R: Rt> Log<R> {
-    /// Takes a snapshot of all that a replica has committed, settling what is not settled. `None` if a trim has overtaken it, or nothing
-    /// is committed: to be tried again.
+    /// Flushes and snapshots a replica's committed entries. Returns `None` if nothing is committed or a trim has passed the snapshot; the caller may retry.
     pub async fn take_snapshot(&self, group: GroupId) -> Result<Option<Snapshot<R>>> {
         let home = &self.home;
-        // Nobody else settles meanwhile: what grows ends with the snapshot's last entry.
+        // Block other flushes, so that the active segment ends with the snapshot's last entry.
         let claim = home.store.claim_soon(group).await;
         let Some(mut manifest) = self.as_committed(group)? else { return Ok(None) };
         let put = home.journal.state.borrow().last_lsn;
@@ -67,7 +67,7 @@ impl<R: Rt> Log<R> {
                     let encoded = manifest.encode();
                     return Ok(Some(Snapshot { manifest, encoded, files }));
                 }
-                // A segment has gone meanwhile: trimmed, or compacted.
+                // A segment was trimmed or compacted concurrently.
                 Err(LogError::Io(error)) if error.is_not_found() => {}
                 Err(error) => return Err(error),
             }
@@ -88,7 +88,7 @@ impl<R: Rt> Log<R> {
         terms.truncate(index);
         let (mut producers, mut end, mut max_timestamp) = (g.producers.clone(), g.end_offset, g.max_timestamp);
         if index < g.last_index {
-            // What is not committed may go again.
+            // Roll back the effects of uncommitted entries.
             let gone = replica.truncation(index).ok_or_else(|| refuse("what is not committed is not remembered"))?;
             (end, max_timestamp) = (gone.end_offset, gone.max_timestamp);
             for (id, before) in gone.producers {
@@ -114,7 +114,7 @@ impl<R: Rt> Log<R> {
         }))
     }
 
-    /// Where the log begins, if it is settled as far as the manifest says and still begins before that.
+    /// Returns the log start offset, if the log is flushed exactly to the manifest's index and not trimmed past it.
     fn settled_at(&self, group: GroupId, manifest: &Manifest) -> Result<Option<Offset>> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
@@ -123,7 +123,7 @@ impl<R: Rt> Log<R> {
         Ok((is_there && whole).then_some(g.start_offset))
     }
 
-    /// The segments that hold offsets from `start` on, and what grows; none if all was trimmed.
+    /// Lists the sealed segments from `start` on and the active one; empty if everything was trimmed.
     fn segments_from(&self, group: GroupId, start: Offset) -> Result<Option<Vec<SnapshotFile>>> {
         let grows = self.home.groups.borrow().get(group).map(|g| g.settled.segment);
         let Some(grows) = grows else { return Ok(None) };

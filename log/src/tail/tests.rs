@@ -38,7 +38,7 @@ fn released_entries_stay_readable_until_they_are_evicted() {
 }
 
 #[test]
-fn trim_takes_settled_and_unsettled_alike_and_whole_entries_only() {
+fn trim_removes_whole_entries_flushed_or_not() {
     let mut tail = six();
     let _ = tail.release(Index(1));
     assert_eq!(tail.trim(Offset(5), Index(6)), Moved { unsettled: COST, cached_in: 0, cached_out: COST });
@@ -60,7 +60,7 @@ fn a_read_gives_whole_batches_within_limits_and_one_at_least() {
 }
 
 #[test]
-fn time_finds_the_first_batch_that_may_hold_it() {
+fn find_time_returns_the_first_candidate_batch() {
     let tail = six();
     let at = |from, end, ms| tail.find_time(Offset(from), Offset(end), ms).map(|(_, next)| next.0);
     assert_eq!(at(0, 12, 25), Some(6));
@@ -69,7 +69,7 @@ fn time_finds_the_first_batch_that_may_hold_it() {
 }
 
 #[test]
-fn gather_is_bounded_and_gives_one_at_least() {
+fn range_is_bounded_and_returns_at_least_one_entry() {
     let tail = six();
     let indexes = |after, upto, bytes| tail.gather(Index(after), Index(upto), bytes).map(|e| e.entry.index.0).collect::<Vec<_>>();
     assert_eq!(indexes(0, 6, 1), [1]);

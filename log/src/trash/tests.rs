@@ -19,7 +19,7 @@ fn on_sim<T: 'static, F: Future<Output = T> + 'static>(task: impl FnOnce(SimRt) 
 }
 
 #[test]
-fn a_file_that_is_used_waits_and_others_do_not() {
+fn guarded_file_waits_without_blocking_others() {
     on_sim(|rt| async move {
         let trash = Trash::new(&rt, "/trash".into(), 4096);
         let (one, other) = (Path::new("/files/one"), Path::new("/files/other"));
@@ -30,7 +30,7 @@ fn a_file_that_is_used_waits_and_others_do_not() {
         let next = || trash.next().map(|taken| taken.path);
         trash.take_all(Path::new("/files"), ["one", "other"].map(String::from)).await.expect("take");
         assert_eq!(rt.list(Path::new("/files")).await.expect("list"), Vec::<String>::new());
-        // Another one of the name that has gone: who opens that does not keep the old one.
+        // A guard on a new file of the same name does not protect the old one.
         make(&rt, one, 4096).await;
         let later = trash.user(one);
         assert!(!Rc::ptr_eq(&reads, &later));
@@ -46,7 +46,7 @@ fn a_file_that_is_used_waits_and_others_do_not() {
 }
 
 #[test]
-fn what_is_there_at_a_start_goes_and_its_names_are_not_given_again() {
+fn startup_queues_existing_files_and_does_not_reuse_their_names() {
     on_sim(|rt| async move {
         for name in ["0", "7", "notes"] {
             make(&rt, &Path::new("/trash").join(name), 4096).await;
@@ -63,7 +63,7 @@ fn what_is_there_at_a_start_goes_and_its_names_are_not_given_again() {
     });
 }
 
-/// A crash can leave a file with the name that it was written under and the one that it was given then. The first one goes, and the file stays whole.
+/// A crash can leave a file with both its temporary and final names. Deleting the first leaves the file intact.
 #[test]
 fn file_with_two_names_after_a_crash_stays_whole() {
     let mut had_two = 0;

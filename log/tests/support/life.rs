@@ -1,4 +1,4 @@
-//! One life of the node: writers, readers and an administrator, until the power goes.
+//! Workload of one node incarnation: writers, a reader and an administrator, until a crash.
 
 use super::{
     model::{Drop, GroupModel, Model, ProducerModel, Sent, header, make_batch, offset, stamped},
@@ -11,7 +11,7 @@ use std::{cell::RefCell, rc::Rc, time::Duration};
 
 type Shared = Rc<RefCell<Model>>;
 
-/// How a life is led.
+/// Parameters of the workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LifePlan {
     /// Longest pause of a writer between two rounds, in microseconds.
@@ -21,7 +21,7 @@ pub(crate) struct LifePlan {
     pub(crate) groups_max: usize,
 }
 
-/// Starts everybody. They run until they are dropped or the log stops.
+/// Spawns all tasks. They run until they are dropped or the log stops.
 pub(crate) fn start<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, plan: LifePlan) {
     watch_advances(log, model);
     for id in log.groups() {
@@ -33,9 +33,9 @@ pub(crate) fn start<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, plan: LifePlan)
     rt.spawn("reader", Share::Serve, async move { read(r, l, m).await });
 }
 
-/// High watermarks only rise, and never past what was appended.
+/// Checks that high watermarks never decrease.
 fn watch_advances<R: Rt>(log: &Log<R>, model: &Shared) {
-    // Not the log itself: it holds the callback, and would never go.
+    // Do not capture the log: it owns the callback, which would form a cycle.
     let m = model.clone();
     let high = RefCell::new(std::collections::BTreeMap::<GroupId, u64>::new());
     log.on_advance(move |advances: &[Advance]| {
@@ -60,7 +60,7 @@ fn start_writers<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, plan:
     }
 }
 
-/// One producer: first what was not acked in the life before, then new batches, some at a time.
+/// Runs one producer: retries the batches left unacknowledged by the last crash, then sends new ones in bursts.
 async fn write<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, which: usize, plan: LifePlan) -> Result<(), String> {
     loop {
         let burst = 1 + rt.rand() % plan.burst_max;
@@ -68,7 +68,7 @@ async fn write<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, which: 
         if rt.rand().is_multiple_of(8)
             && let Some((sequence, batch)) = old_batch(rt, model, id, which)
         {
-            // The ack was lost on its way, and the producer was away for a while.
+            // Simulate a late retry after a lost ack.
             if append(rt, log, model, id, which, sequence, &batch).await?.is_none() {
                 return Ok(());
             }
@@ -93,7 +93,7 @@ async fn write<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, which: 
                 return Err(format!("group {id}: acked up to {end}, but the high watermark is lower"));
             }
         }
-        // Some are so slow that the journal has long forgotten their last batch when they come again.
+        // Some producers pause until the journal file with their last batch has been recycled.
         let patience = if (id.0 + which as u64).is_multiple_of(4) { 60 } else { 1 };
         rt.sleep(Duration::from_micros(rt.rand() % (patience * plan.think_us.max(1)))).await;
     }
@@ -112,7 +112,7 @@ fn old_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Option
     Some((again.sequence, BytesMut::from(&again.bytes[..])))
 }
 
-/// What the producer sends next: it stays in the model's list until the log has taken it.
+/// Returns the producer's next batch, which stays in the retry list until it is appended.
 fn next_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Option<(i32, BytesMut)> {
     let mut m = model.borrow_mut();
     let p = &mut m.groups.get_mut(&id)?.producers[which];
@@ -124,7 +124,7 @@ fn next_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Optio
     p.retry.first().cloned()
 }
 
-/// Appends one batch, waiting for room. `None` if the log stopped or the group is gone.
+/// Appends one batch, waiting for capacity. Returns `None` if the log stopped or the group was dropped.
 async fn append<R: Rt>(
     rt: &R,
     log: &Log<R>,
@@ -275,7 +275,7 @@ async fn trim<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Resul
 
 async fn alter<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Result<(), LogError> {
     let Some(before) = log.config(id) else { return Ok(()) };
-    // The policies stay, since the model can't tell which of two the log knew when it died.
+    // Keep the policies: the model cannot know whether the change survived a crash.
     let config = GroupConfig { segment_bytes: 8_000 + rt.rand() % 40_000, ..before };
     let lsn = log.alter_group(id, config.clone())?;
     if let Some(g) = model.borrow_mut().groups.get_mut(&id) {

@@ -1,5 +1,4 @@
-//! What the crash tests share: a model of what the log has promised, a workload that makes it promise things, and
-//! the run of one seed: lives that end in a crash, and what must hold after each.
+//! Support for the crash tests: a model of the acknowledged state, a workload, the runner for one seed and the checks after each crash.
 
 pub(crate) mod life;
 pub(crate) mod model;

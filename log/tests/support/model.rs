@@ -1,4 +1,4 @@
-//! What the log has promised so far, as plain vectors.
+//! Model of the log's appended and acknowledged state.
 
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Header, Producer};
@@ -6,7 +6,7 @@ use millpond_log::{GroupConfig, LogError};
 use millpond_runtime::{GroupId, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One batch as it lies in the log, or should.
+/// A batch as expected in the log.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
     pub(crate) base: u64,
@@ -25,7 +25,7 @@ pub(crate) struct ProducerModel {
     pub(crate) retry: Vec<(i32, BytesMut)>,
 }
 
-/// How a drop has gone.
+/// Progress of a group's drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drop {
     No,
@@ -67,7 +67,7 @@ impl GroupModel {
         self.batches.get(n).filter(|b| b.base <= offset)
     }
 
-    /// The node has died and come back, and the log ends at `end`: what is beyond it was never acked and is gone.
+    /// Updates the model after recovery to log end `end`, and queues unacknowledged batches for retry.
     pub(crate) fn survived(&mut self, end: u64) {
         for producer in &mut self.producers {
             let unacked = self.batches.iter().filter(|b| b.producer == producer.id && b.base + b.count > self.acked_end);
@@ -83,17 +83,17 @@ impl GroupModel {
     }
 }
 
-/// Everything.
+/// Model of all groups, with the run's results.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     pub(crate) groups: BTreeMap<GroupId, GroupModel>,
     pub(crate) next_group: u64,
     pub(crate) next_producer: i64,
-    /// What has happened, for the table at the end.
+    /// Event counts for the coverage table.
     pub(crate) seen: BTreeMap<&'static str, u64>,
-    /// The first broken promise. Later ones may be its consequences.
+    /// The first invariant violation; later ones may be its consequences.
     pub(crate) broken: Option<String>,
-    /// A file that was damaged on purpose: errors that name it are right.
+    /// A deliberately corrupted file; errors that name it are expected.
     pub(crate) damaged: Option<std::path::PathBuf>,
 }
 
@@ -106,7 +106,7 @@ impl Model {
         self.broken.get_or_insert(what);
     }
 
-    /// Whether an error is what damage on purpose must lead to.
+    /// Whether the error is an expected result of injected corruption.
     pub(crate) fn expected(&self, error: &LogError) -> bool {
         match error {
             LogError::Corrupt { file, .. } => self.damaged.as_ref() == Some(file),
@@ -138,7 +138,7 @@ pub(crate) fn make_batch(random: &mut impl FnMut() -> u64, producer: i64, sequen
     builder.build(Some(producer)).expect("no codec, so none can fail")
 }
 
-/// The bytes as the log must give them back.
+/// Returns the batch as the log must return it.
 pub(crate) fn stamped(batch: &[u8], base: u64) -> Bytes {
     let mut bytes = BytesMut::from(batch);
     millpond_batch::stamp(&mut bytes, base, millpond_log::group::TERM.0 as i32);

@@ -1,4 +1,4 @@
-//! The run of one seed: lives, deaths, starts, and what must hold after each.
+//! Runs one seed: repeated workloads, crashes and restarts, with checks after each.
 
 use super::{
     life::{self, LifePlan},
@@ -17,14 +17,14 @@ use std::{cell::RefCell, collections::BTreeMap, ops::Range, path::PathBuf, rc::R
 
 const NODE: NodeId = NodeId(1);
 
-/// What a run leaves.
+/// Result of a run.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) trace_hash: u64,
     pub(crate) seen: BTreeMap<&'static str, u64>,
 }
 
-/// What is done to the disk in this run, beyond crashes.
+/// Disk fault injected in this run, in addition to crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     None,
@@ -33,7 +33,7 @@ enum Trouble {
     FullDisk,
 }
 
-/// What became of opening and then verifying: the simulation may have stopped, the log may have refused.
+/// Nested results of the simulation, of opening the log and of verifying it.
 type Opened = Result<Result<(Log<SimRt>, Recovered, Result<(), String>), LogError>, Stopped>;
 
 struct Runner {
@@ -45,11 +45,11 @@ struct Runner {
     log: Rc<RefCell<Option<Log<SimRt>>>>,
 }
 
-/// Runs one seed. The error says which promise was broken.
+/// Runs one seed. The error describes the violated invariant.
 pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
     let sim = Sim::new(SimConfig { seed, faults: FaultPlan::survivable() });
     if sim.below(6) == 0 {
-        // Operations overtake each other: what should wait for a sync and doesn't shows itself.
+        // Disk stalls reorder operations, which exposes missing waits for a sync.
         sim.set_faults(FaultPlan { disk_stall: 0.03, ..FaultPlan::survivable() });
     }
     let trouble = match sim.below(8) {
@@ -60,7 +60,7 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
     };
     let block = 4096;
     let file = block * (24 + 8 * sim.below(4));
-    // So many groups that a checkpoint takes several flushes.
+    // Enough groups that a checkpoint spans several journal commits.
     let many = sim.below(6) == 0;
     let config = LogConfig {
         cluster_id: 7,
@@ -76,7 +76,7 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
         compression_level: sim.below(2) as i32,
         trash_step_bytes: 8 << 10,
         disk_reserve_bytes: if trouble == Trouble::FullDisk { 64 << 10 } else { 0 },
-        // Without marks the last flush has nothing but itself to tell that it was synced.
+        // Without sync markers, only its own sectors show that the last commit was fully written.
         mark_after: [Duration::from_micros(500), Duration::from_secs(3600)][sim.below(2) as usize],
         maintain_every: Duration::from_millis(5),
         open_segments_max: 4,
@@ -98,7 +98,7 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
     Ok(Outcome { trace_hash: runner.sim.trace_hash(), seen })
 }
 
-/// Tries of one start. What strikes it strikes by chance, or once.
+/// Maximum attempts per startup. Injected faults are random or one-shot, so retries succeed.
 const STARTS_MAX: usize = 100;
 
 impl Runner {
@@ -119,7 +119,7 @@ impl Runner {
         for life in 0..lives {
             let Some(log) = self.start(life > 0)? else { continue };
             if self.below(5) == 0 {
-                // What was recovered has been seen, so it must last, whatever happens next.
+                // Recovered data has been read, so it must survive an immediate crash.
                 self.saw("died_after_start");
                 self.sim.crash(NODE);
                 continue;
@@ -134,7 +134,7 @@ impl Runner {
         self.broken()
     }
 
-    /// Closes the log. A failure asked for may strike even then.
+    /// Closes the log. An injected fault may still trigger.
     fn close(&self, log: Log<SimRt>) -> Result<(), String> {
         match self.sim.block_on(NODE, |_| async move { log.close().await }) {
             Ok(()) => self.saw("closed"),
@@ -144,8 +144,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Starts the node, perhaps dying under it now and then, and checks what it has recovered. `None` if damage on purpose
-    /// kept it from opening, which was checked and undone.
+    /// Starts the node, with occasional crashes during recovery, and verifies its state. Returns `None` if corruption was injected, checked and undone.
     fn start(&mut self, rotten: bool) -> Result<Option<Log<SimRt>>, String> {
         for _ in 0..STARTS_MAX {
             if !self.sim.node(NODE).is_up() {
@@ -192,7 +191,7 @@ impl Runner {
                 Ok(Ok((log, recovered, verified))) => {
                     self.recovered(&recovered);
                     verified.map_err(|what| format!("after {recovered:?}: {what}"))?;
-                    // The order to die in recovery must not strike later.
+                    // Cancel the crash scheduled for recovery.
                     self.sim.crash_at_poll(NODE, u64::MAX);
                     *self.log.borrow_mut() = Some(log.clone());
                     return Ok(Some(log));
@@ -217,7 +216,7 @@ impl Runner {
         }
     }
 
-    /// One life, from a good start to its end.
+    /// Runs the workload from a successful start until the node stops.
     fn live(&mut self, log: Log<SimRt>) -> Result<(), String> {
         let node = self.sim.node(NODE);
         let (model, plan) = (self.model.clone(), self.plan);
@@ -257,7 +256,7 @@ impl Runner {
         self.sim.node(NODE).disk().inject(place, fault);
     }
 
-    /// Space comes back: whoever was refused must get through again.
+    /// Frees disk space and checks that appends resume.
     fn lift_quota(&self, log: &Log<SimRt>) -> Result<(), String> {
         let node = self.sim.node(NODE);
         if !log.stats().disk_full {
@@ -326,7 +325,7 @@ impl Runner {
         }
     }
 
-    /// Flips a bit somewhere. The file, its position, and the disk as it was.
+    /// Flips a random bit. Returns its location and the previous disk image.
     fn damage(&self) -> Result<Option<Damage>, String> {
         let disk = self.sim.node(NODE).disk();
         let files: Vec<(PathBuf, u64)> =
@@ -337,15 +336,15 @@ impl Runner {
         let (path, len) = files[self.below(files.len() as u64) as usize].clone();
         let last = last_flush(&disk, &files);
         let (path, position) = match (self.below(4), &last) {
-            // Headers are small: without help hardly any flip would hit one.
+            // Target headers, which a uniform choice would rarely hit.
             (0, _) => (path, self.below(len / 4096) * 4096 + self.below(64)),
-            // Nothing that follows proves that this one was synced: it must say so itself.
+            // Target the last commit, which has no successor to prove that it was synced.
             (1 | 2, Some((path, range))) => (path.clone(), range.start + self.below(range.end - range.start)),
             _ => (path, self.below(len)),
         };
         let in_last = last.is_some_and(|(file, range)| file == path && range.contains(&position));
         let before = disk.snapshot();
-        // After a mere kill the place may not be on stable media yet: nothing to rot there.
+        // After a kill the position may not be on stable media yet.
         if disk.flip(&path, position, 1 << self.below(8)).is_err() {
             return Ok(None);
         }
@@ -354,11 +353,11 @@ impl Runner {
         Ok(Some(Damage { path, position, in_last, before }))
     }
 
-    /// The log must have seen the damage, or be right all the same.
+    /// Checks that the log either reported the corruption or still has correct data.
     fn after_damage(&mut self, damage: Option<Damage>, opened: Opened) -> Result<Option<Log<SimRt>>, String> {
         let Some(Damage { path, position, in_last, before }) = damage else { return Ok(None) };
         let outcome = match opened {
-            // What grows is read when it is to grow: damage in it stops the node, by name.
+            // The active segment is loaded on the next flush; corruption then halts the node and names the file.
             Err(_) if self.sim.halted(NODE).is_some_and(|why| why.contains(&*path.to_string_lossy()) && why.contains("damaged")) => {
                 self.saw("damage_halted");
                 Ok(())
@@ -393,7 +392,7 @@ impl Runner {
     }
 }
 
-/// The newest flush on stable media whose header can be read: its file, and the bytes that it takes there.
+/// Returns the file and byte range of the newest durable commit with a readable header.
 fn last_flush(disk: &SimDisk, files: &[(PathBuf, u64)]) -> Option<(PathBuf, Range<u64>)> {
     let mut newest: Option<(u64, PathBuf, Range<u64>)> = None;
     for (path, len) in files.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "jnl")) {
@@ -413,7 +412,7 @@ fn last_flush(disk: &SimDisk, files: &[(PathBuf, u64)]) -> Option<(PathBuf, Rang
 struct Damage {
     path: PathBuf,
     position: u64,
-    /// In the newest flush of the journal.
+    /// Whether the flip is in the newest journal commit.
     in_last: bool,
     before: millpond_runtime::sim::DiskImage,
 }

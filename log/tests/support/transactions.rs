@@ -1,4 +1,4 @@
-//! Transactions in a log that is made by a test: producers 2 to 4 are in them, and what a log knows of them is what its entries say.
+//! Generates transactions of producers 2 to 4 and checks a log's transaction state against its entries.
 
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Marker, Producer};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 const IDS: std::ops::RangeInclusive<i64> = 2..=4;
 
-/// Two in five batches, by `fill`: one of a transaction, or what ends one. Markers are numbered by their entries.
+/// Returns a transactional batch or a marker for two in five values of `fill`. Markers are numbered by entry index.
 pub(crate) fn batch(index: u64, base_offset: Offset, term: u64, fill: usize) -> Option<Bytes> {
     let id = IDS.start() + (fill / 5 % 3) as i64;
     let mut bytes = match fill % 5 {
@@ -27,7 +27,7 @@ pub(crate) fn batch(index: u64, base_offset: Offset, term: u64, fill: usize) -> 
     Some(bytes.freeze())
 }
 
-/// What the log knows of transactions is what these entries say, which are all that it ever had.
+/// Asserts that the log's transaction state matches `entries`, its complete history.
 pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry]) {
     let (mut open, mut ended, mut aborted) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Batch) {

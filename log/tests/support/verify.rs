@@ -1,4 +1,4 @@
-//! What must hold of a log, said with the model.
+//! Checks a log against the model.
 
 use super::model::{Drop, GroupModel, Model, Sent};
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use millpond_log::{Log, LogError, ReadLimits};
 use millpond_runtime::{GroupId, Offset, Rt};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
-/// After a start: what was promised is there, nothing else is. Takes what the log has kept as the new truth.
+/// Checks that recovery kept all acknowledged state and invented none, then updates the model to the recovered state.
 pub(crate) async fn after_start<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>) -> Result<(), String> {
     log.check();
     let there = log.groups();
@@ -33,7 +33,7 @@ pub(crate) async fn after_start<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>)
             }
         }
     }
-    // All at once, before anything in the background moves a start that is not synced yet.
+    // No await in this loop: background retention could advance a log start offset without having synced it.
     for &id in &there {
         let state = log.state(id).ok_or("a listed group has no state")?;
         let before = model.borrow().groups[&id].clone();
@@ -94,7 +94,7 @@ pub(crate) async fn contents<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id
                 from = out.next;
                 read.extend(out.batches);
             }
-            // Retention, a trim or a drop ran past us.
+            // Retention, a trim or a drop passed the read position.
             Err(LogError::OffsetOutOfRange { start, .. }) if start > from => {
                 from = start;
                 read.clear();
@@ -111,7 +111,7 @@ pub(crate) async fn contents<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id
     whole(model, id, start.max(state.start_offset.0), until.0, &read)
 }
 
-/// Batches of one read are the model's, byte for byte, and follow each other.
+/// Checks that the batches of one read are consecutive and match the model byte for byte.
 fn check_piece<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id: GroupId, from: Offset, batches: &[Bytes]) -> Result<(), String> {
     let m = model.borrow();
     let Some(g) = m.groups.get(&id) else { return Ok(()) };
@@ -139,7 +139,7 @@ fn check_piece<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id: GroupId, fro
     Ok(())
 }
 
-/// Everything from `start` to `end` was read, once and in order; of a compacted group, the last record of every key.
+/// Checks that all of `start..end` was read once and in order; for a compacted group, the last record of every key.
 fn whole(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[Bytes]) -> Result<(), String> {
     let m = model.borrow();
     let Some(g) = m.groups.get(&id) else { return Ok(()) };
@@ -159,7 +159,7 @@ fn whole(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[
     let behind_start = |b: &&Sent| b.base + b.count > start;
     let expected = || g.batches.iter().filter(behind_start).filter(|b| b.base < end);
     if !g.config.compact {
-        // Each was compared to its bytes when it was read: now their row.
+        // The bytes were compared during the read; compare only the offset ranges here.
         let row = |base: u64, next: u64| (next > start && base < end).then_some((base, next));
         let ours: Vec<_> = expected().filter_map(|b| row(b.base, b.base + b.count)).collect();
         let headers = read.iter().map(|b| millpond_batch::Header::parse(b).map_err(|e| format!("group {id}: {e}")));
@@ -184,7 +184,7 @@ fn whole(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[
             return Err(format!("group {id}: another record at {} than was appended", record.offset));
         }
     }
-    // A record that came while we read may have been the reason for an older one to go.
+    // A record appended during the read may have superseded an older one.
     let so_far: Vec<Record> =
         g.batches.iter().filter(behind_start).flat_map(|b| records(&b.bytes, DecompressLimits::default())).flatten().flatten().collect();
     let newest: BTreeMap<&Bytes, &Record> = so_far.iter().filter_map(|r| Some((r.key.as_ref()?, r))).collect();
@@ -196,7 +196,7 @@ fn whole(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[
     Ok(())
 }
 
-/// The first record at or after a time is the one that the model finds, and later times have later records.
+/// Checks a timestamp lookup against the model.
 pub(crate) async fn times<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id: GroupId, ms: i64) -> Result<(), String> {
     let Some(state) = log.state(id) else { return Ok(()) };
     let found = match log.offset_for_time(id, ms).await {
@@ -217,7 +217,7 @@ pub(crate) async fn times<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id: G
         .flat_map(|b| records(&b.bytes, DecompressLimits::default()).into_iter().flatten().flatten());
     let first = records.filter(|r| r.offset >= state.start_offset.0).find(|r| r.timestamp >= ms);
     let expected = first.map(|r| (Offset(r.offset), r.timestamp)).filter(|(o, _)| *o < after.high_watermark);
-    // What was synced while we looked may be found or not.
+    // Records synced during the lookup may or may not be found.
     if found != expected && expected.is_none_or(|(o, _)| o < state.high_watermark) {
         return Err(format!("group {id}: time {ms} is at {found:?}, expected {expected:?}; {state:?}"));
     }

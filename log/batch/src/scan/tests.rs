@@ -13,9 +13,9 @@ fn batch(codec: Compression, records: &[(i64, Vec<u8>)]) -> Bytes {
 }
 
 proptest! {
-    /// It finds what reading all records finds.
+    /// `find` returns the same record as a full decode.
     #[test]
-    fn it_agrees_with_reading_all(
+    fn find_agrees_with_a_full_decode(
         codec in 0..5_usize,
         all in prop::collection::vec((-1_000_i64..1_000, prop::collection::vec(any::<u8>(), 0..2_000)), 1..40),
         ms in -1_000_i64..1_100,
@@ -28,14 +28,14 @@ proptest! {
         prop_assert_eq!(found.expect("a good batch"), expected.map(|r| (r.offset, r.timestamp)));
     }
 
-    /// Whatever the bytes are, it answers.
+    /// `find` returns normally for corrupt input.
     #[test]
-    fn foreign_bytes_are_no_trouble(codec in 0..5_usize, at in 61..400_usize, flip in 1..=255_u8) {
+    fn corrupt_bytes_do_not_panic(codec in 0..5_usize, at in 61..400_usize, flip in 1..=255_u8) {
         let good = batch(CODECS[codec], &(0..20).map(|n| (n, vec![n as u8; 50])).collect::<Vec<_>>());
         let mut bytes = good.to_vec();
         let at = at.min(bytes.len() - 1);
         bytes[at] ^= flip;
-        // Found or refused: both are answers.
+        // Both success and an error are acceptable.
         let _ = find(&Bytes::from(bytes), DecompressLimits::default(), |_, _| false);
     }
 }
@@ -51,7 +51,7 @@ impl<T> Good<T> for Result<T, BatchError> {
 }
 
 #[test]
-fn what_comes_behind_the_limit_is_not_read() {
+fn data_past_the_limit_is_not_read() {
     for codec in [Compression::Gzip, Compression::Lz4, Compression::Zstd, Compression::Snappy] {
         let bomb = batch(codec, &[(1, vec![0; 1 << 20]), (2, Vec::new())]);
         let limits = DecompressLimits::bytes(100_000);

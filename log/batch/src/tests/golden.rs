@@ -1,4 +1,4 @@
-//! Batches as another client makes them: kafka-python 3.0.12, one per codec, with the three records of [`rows`].
+//! Golden batches from kafka-python 3.0.12, one per codec, with the three records of [`rows`].
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn bytes_of(hex: &str) -> BytesMut {
 }
 
 #[test]
-fn what_others_make_is_read() {
+fn kafka_python_batches_are_decoded() {
     for (codec, hex) in BATCHES {
         let batch = bytes_of(hex);
         let header = check(&batch).expect("a sound batch");
@@ -66,9 +66,9 @@ fn what_others_make_is_read() {
     }
 }
 
-/// Byte for byte where no codec has a choice, but for the leader's epoch, which that client leaves at 0.
+/// Uncompressed batches are byte-identical, except for the leader epoch, which kafka-python leaves at 0.
 #[test]
-fn what_we_make_is_what_others_make() {
+fn encoding_matches_kafka_python() {
     let mut ours = build(Compression::None, &rows(), Some(Producer { id: 4242, epoch: 7, base_sequence: 90 }));
     stamp(&mut ours, 0, 0);
     assert_eq!(ours, bytes_of(BATCHES[0].1));

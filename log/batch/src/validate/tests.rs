@@ -21,7 +21,7 @@ fn rows(times: &[i64]) -> Vec<Row> {
     times.iter().map(|time| (*time, Some(b"key".to_vec()), Some(b"value".to_vec()), Vec::new())).collect()
 }
 
-/// Validates in as many steps as it takes.
+/// Runs a validation to completion and returns the number of steps with the result.
 fn steps(batch: &[u8], rules: Rules, limits: DecompressLimits) -> (usize, Result<Validated, BatchError>) {
     let mut scratch = Scratch::default();
     let mut validation = match Validation::begin(batch, rules, limits, &mut scratch) {
@@ -42,7 +42,7 @@ fn validate(batch: &[u8], rules: Rules) -> Result<Validated, BatchError> {
     steps(batch, rules, DecompressLimits::default()).1
 }
 
-/// A batch with a changed header and a right checksum.
+/// Overwrites a header field and recomputes the checksum.
 fn lying(mut batch: BytesMut, at: usize, field: &[u8]) -> BytesMut {
     batch[at..at + field.len()].copy_from_slice(field);
     seal(&mut batch);
@@ -65,7 +65,7 @@ fn row() -> impl Strategy<Value = Row> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Whatever the header says of the largest timestamp, it is that of the records afterwards.
+    /// The max timestamp is recomputed from the records, whatever the header claims.
     #[test]
     fn the_largest_timestamp_is_computed(all in prop::collection::vec(row(), 1..30), codec in 0..5_usize, claimed in any::<i64>()) {
         let mut batch = lying(build(CODECS[codec], &all), 35, &claimed.to_be_bytes());
@@ -74,9 +74,9 @@ proptest! {
         prop_assert_eq!(check(&batch), Ok(header));
     }
 
-    /// What is accepted can be read to its end, and what can be read as a batch without holes is accepted.
+    /// A batch is accepted exactly if it can be read to its end and has no offset gaps.
     #[test]
-    fn it_agrees_with_readers(
+    fn validation_agrees_with_the_reader(
         all in prop::collection::vec(row(), 1..6),
         flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..3),
         codec in 0..5_usize,
@@ -115,7 +115,7 @@ proptest! {
     }
 }
 
-/// As some clients send it: Sarama 1.43 among them.
+/// Some clients, such as Sarama 1.43, omit the max timestamp.
 #[test]
 fn a_missing_largest_timestamp_is_filled_in() {
     for codec in CODECS {
@@ -126,32 +126,32 @@ fn a_missing_largest_timestamp_is_filled_in() {
 }
 
 #[test]
-fn an_honest_batch_stays_as_it_is() {
+fn valid_batch_is_unchanged() {
     let mut batch = build(Compression::Zstd, &rows(&[NOW]));
     let before = batch.clone();
     validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
     assert_eq!(batch, before);
 }
 
-/// Where the server sets the time, a producer must not say that it did.
+/// A producer must not set LogAppendTime on a topic where the server assigns timestamps.
 #[test]
-fn the_timestamp_type_is_the_topics() {
+fn topic_determines_the_timestamp_type() {
     let mut batch = lying(build(Compression::None, &rows(&[NOW, NOW + 5])), 21, &0x08_u16.to_be_bytes());
     assert_eq!(validate(&batch, Rules { append_time: true, ..Rules::ANY }), Err(BatchError::AppendTime));
     let header = validate(&batch, Rules::ANY).expect("as Kafka does").apply(&mut batch);
     assert_eq!((header.timestamp_type(), header.max_timestamp), (TimestampType::Create, NOW + 5));
 }
 
-/// The delete horizon is compaction's to set, and the rest is not used.
+/// Only compaction may set the delete horizon; the other bits are unused.
 #[test]
-fn attributes_that_are_not_a_producers_are_cleared() {
+fn reserved_attributes_are_cleared() {
     let mut batch = lying(build(Compression::Lz4, &rows(&[NOW])), 21, &[0x81, 0xc3]);
     let header = validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
     assert_eq!((header.attributes, header.delete_horizon(), check(&batch)), (3, None, Ok(header)));
 }
 
 #[test]
-fn headers_that_cannot_be_a_producers_are_refused() {
+fn invalid_producer_headers_are_rejected() {
     let batch = || build(Compression::None, &rows(&[NOW, NOW]));
     let refused = |at, field: &[u8]| validate(&lying(batch(), at, field), Rules::ANY).expect_err("refused");
     assert_eq!(refused(0, &7_i64.to_be_bytes()), BatchError::Field { field: "baseOffset", value: 7 });
@@ -171,7 +171,7 @@ fn headers_that_cannot_be_a_producers_are_refused() {
     assert_eq!(validate(&without_sequence, Rules::ANY), Err(BatchError::Field { field: "baseSequence", value: -1 }));
 }
 
-/// Records without a time have no base for it either.
+/// A batch whose records have no timestamps must have no base timestamp.
 #[test]
 fn a_base_timestamp_without_timestamps_is_refused() {
     let batch = build(Compression::None, &rows(&[-1]));
@@ -179,7 +179,7 @@ fn a_base_timestamp_without_timestamps_is_refused() {
     let mut builder = Builder::new(Compression::None, 100);
     builder.append(NOW, None, None, NO_HEADERS);
     let mut batch = builder.build(None).expect("built");
-    // The timestamp delta of the only record becomes that of -1.
+    // Set the timestamp delta of the only record so that its timestamp is -1.
     batch.truncate(HEADER_BYTES);
     let mut record = vec![0];
     varint::put(&mut record, -1 - NOW);
@@ -228,7 +228,7 @@ fn timestamps_out_of_range_are_refused() {
     assert_eq!(refused, Err(BatchError::Records { count: 2, first }));
 }
 
-/// A small batch that becomes a huge one is refused, after no more work than the limit allows.
+/// A decompression bomb is rejected after no more work than the limit allows.
 #[test]
 fn bombs_are_refused() {
     let bomb: Vec<Row> = vec![(NOW, None, Some(vec![0; 32 << 20]), Vec::new())];
@@ -258,7 +258,7 @@ fn large_batches_take_many_steps() {
     assert!(validated.is_ok() && steps > 4, "{steps} steps");
 }
 
-/// A window that the highest levels of zstd use is accepted as long as little comes out.
+/// The window size of the highest zstd levels is accepted if the output is small.
 #[test]
 fn large_windows_of_zstd_are_read() {
     let plain = build(Compression::None, &[(NOW, None, Some(vec![3; 300_000]), Vec::new())]);
@@ -282,12 +282,12 @@ fn large_windows_of_zstd_are_read() {
 }
 
 #[test]
-fn scratch_is_used_again() {
+fn scratch_is_reusable() {
     let mut scratch = Scratch::default();
     for codec in CODECS.into_iter().cycle().take(20) {
         let batch = Bytes::from(build(codec, &rows(&[NOW, NOW + 1])));
         let mut validation = Validation::begin(&batch, Rules::ANY, DecompressLimits::default(), &mut scratch).expect("a batch");
-        // One is left before its end.
+        // Abandon the validation before it finishes.
         validation.step().expect("sound");
         drop(validation);
         scratch.shrink();

@@ -1,4 +1,4 @@
-//! A parser of records that is fed with pieces of any length, and keeps nothing of them.
+//! Streaming record parser that accepts chunks of any length and does not buffer them.
 //!
 //! ```text
 //!   Record                                                        Value      Headers  HeaderKey  HeaderValue
@@ -8,12 +8,12 @@
 use super::Rules;
 use crate::{BatchError, Compression, Header, RecordError, RecordFault, error::RECORD_ERRORS_MAX, varint};
 
-/// What is parsed at once has to be there at once: a length, an attribute byte and three more numbers.
+/// Contiguous bytes needed to parse a record prefix: the length, the attribute byte and three more varints.
 const FIELDS_BYTES_MAX: usize = 4 * varint::BYTES_MAX + 1;
-/// A timestamp that says that there is none.
+/// Sentinel for a missing timestamp.
 const NO_TIMESTAMP: i64 = -1;
 
-/// What comes next, once the bytes to skip are skipped.
+/// Next field to parse after the skipped bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Record,
@@ -24,7 +24,7 @@ enum Next {
     End,
 }
 
-/// The state of the parser between two pieces.
+/// Parser state between two chunks.
 #[derive(Debug)]
 pub(super) struct Walk {
     rules: Rules,
@@ -34,7 +34,7 @@ pub(super) struct Walk {
     /// Records that were parsed to their end.
     records: u32,
     next: Next,
-    /// Bytes that belong to a key or value, and are not looked at.
+    /// Remaining key or value bytes to skip.
     skip: usize,
     /// Bytes of the current record that are left, those to skip included.
     left: usize,
@@ -76,8 +76,9 @@ impl Walk {
         self.records == self.count
     }
 
-    /// Parses what it can of `piece`, but at most `fields_max` keys, values and headers, and returns the length of what it parsed in
-    /// bytes. The caller gives the rest again, with what follows it.
+    /// Parses at most `fields_max` keys, values and headers from `piece` and returns the bytes consumed.
+    ///
+    /// The caller passes the remainder again, followed by more input.
     pub(super) fn feed(&mut self, piece: &[u8], is_last: bool, fields_max: u32) -> Result<usize, BatchError> {
         let mut rest = piece;
         let mut fields = 0;
@@ -103,7 +104,7 @@ impl Walk {
         Ok(piece.len() - rest.len())
     }
 
-    /// The batch ends inside a record, or before the last one.
+    /// Returns the error for a batch that ends inside a record or before the last one.
     pub(super) fn short(&self) -> BatchError {
         self.at_record(BatchError::Short { what: "record", wanted: self.skip.max(1), left: 0 })
     }
@@ -112,7 +113,7 @@ impl Walk {
         BatchError::Record { index: self.records, error: Box::new(error) }
     }
 
-    /// The largest timestamp of the records, or why they are refused.
+    /// Returns the max timestamp of the records, or the per-record errors.
     pub(super) fn finish(&mut self) -> Result<i64, BatchError> {
         if self.errors_count == 0 {
             return Ok(self.max_timestamp);
@@ -177,7 +178,7 @@ impl Walk {
         Ok(())
     }
 
-    /// The head of a record, up to its key. Returns the length of the key.
+    /// Parses a record up to its key and returns the key length.
     fn record(&mut self, body: &mut &[u8]) -> Result<usize, BatchError> {
         let (_attributes, mut rest) = body.split_first().ok_or(BatchError::Short { what: "record attributes", wanted: 1, left: 0 })?;
         let delta = varint::take(&mut rest, "timestampDelta")?;
@@ -187,7 +188,7 @@ impl Walk {
         if offset != i64::from(self.records) {
             return Err(BatchError::Field { field: "offsetDelta", value: offset });
         }
-        // As readers have it.
+        // Wraps on overflow, as the reader does.
         let timestamp = self.base_timestamp.wrapping_add(delta);
         self.max_timestamp = self.max_timestamp.max(timestamp);
         let is_out_of_range = timestamp < self.rules.timestamp_min || timestamp > self.rules.timestamp_max;
@@ -200,7 +201,7 @@ impl Walk {
         Ok(key.unwrap_or(0))
     }
 
-    /// Takes note of a record that the topic does not accept. The others are checked all the same: producers are told which ones it were.
+    /// Notes a record that violates the topic's rules. Validation continues, so that the response can list the rejected records.
     #[cold]
     fn refuse(&mut self, fault: RecordFault) {
         self.errors_count += 1;

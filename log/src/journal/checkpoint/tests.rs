@@ -33,7 +33,7 @@ fn batch_of(id: i64, sequence: i32, count: u32) -> Header {
 
 proptest! {
     #[test]
-    fn settings_come_back(config in config()) {
+    fn settings_round_trip(config in config()) {
         let mut bytes = Vec::new();
         encode_config(&config, &mut bytes);
         let mut r = Reader::new(&bytes);
@@ -42,7 +42,7 @@ proptest! {
     }
 
     #[test]
-    fn a_group_comes_back(
+    fn group_round_trips(
         config in config(),
         n in any::<[u64; 5]>(),
         time in proptest::option::of(0i64..),
@@ -75,7 +75,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let mut r = Reader::new(&bytes);
         prop_assert!(decode_group(GroupId(1), &mut r).is_err() || r.left() < bytes.len());
         let mut r = Reader::new(&bytes);

@@ -57,12 +57,12 @@ fn body(frames: &[(FrameHead, Vec<u8>)]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn file_header_comes_back(header in file_header()) {
+    fn file_header_round_trips(header in file_header()) {
         prop_assert_eq!(FileHeader::decode(&header.encode()), Ok(header));
     }
 
     #[test]
-    fn flush_header_comes_back(header in flush_header()) {
+    fn commit_header_round_trips(header in flush_header()) {
         let (read, crc) = FlushHeader::decode(&header.encode()).expect("what we encoded");
         prop_assert_eq!(read, header);
         prop_assert_eq!(&crc.to_le_bytes()[..], &header.encode()[60..]);
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn frames_come_back(frames in proptest::collection::vec(frame(), 0..12)) {
+    fn frames_round_trip(frames in proptest::collection::vec(frame(), 0..12)) {
         let body = body(&frames);
         let read: Vec<_> = Frames::new(&body).map(|f| f.expect("what we encoded")).map(|f| (f.head, f.payload.to_vec())).collect();
         prop_assert_eq!(read, frames);
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn settled_comes_back(settled in settled()) {
+    fn flush_position_round_trips(settled in settled()) {
         let mut bytes = Vec::new();
         settled.encode(&mut bytes);
         let mut r = Reader::new(&bytes);
@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = FileHeader::decode(&bytes);
         let _ = FlushHeader::decode(&bytes);
         let _ = Settled::decode(&mut Reader::new(&bytes));
@@ -123,7 +123,7 @@ fn a_newer_version_is_refused_by_name() {
 }
 
 #[test]
-fn a_flush_belongs_to_its_place_and_life_alone() {
+fn commit_is_valid_only_at_its_position_and_nonce() {
     let file = FileHeader { cluster_id: 1, node_id: 2, home: 3, file_seq: 4, nonce: 5, file_len: 65536 };
     let flush = FlushHeader { frames: 1, nonce: 5, flush_seq: 9, position: 8192, body_len: 100, stamp: 0, prev_crc: 0 };
     assert!(flush.belongs(&file, 8192));

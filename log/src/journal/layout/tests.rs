@@ -7,7 +7,7 @@ fn layout(position: u64, prepared: u64) -> Layout {
 }
 
 #[test]
-fn entries_leave_the_reserve_to_notes() {
+fn entries_leave_the_reserve_to_control_frames() {
     let nearly_full = layout(FILE - 5 * 4096, 0);
     assert_eq!(nearly_full.fit(4096, Class::Entry), Fit::Here);
     assert_eq!(nearly_full.fit(2 * 4096, Class::Entry), Fit::No);
@@ -18,7 +18,7 @@ fn entries_leave_the_reserve_to_notes() {
 }
 
 #[test]
-fn a_prepared_file_is_used_when_the_flush_does_not_fit_and_only_then() {
+fn prepared_file_is_used_only_when_the_commit_does_not_fit() {
     let prepared = FILE - 4096;
     assert_eq!(layout(FILE - 4096, prepared).fit(4096, Class::Entry), Fit::Here);
     assert_eq!(layout(FILE - 4096, prepared).fit(8192, Class::Entry), Fit::Next);
@@ -27,12 +27,12 @@ fn a_prepared_file_is_used_when_the_flush_does_not_fit_and_only_then() {
 }
 
 #[test]
-fn what_is_left_counts_all_files() {
+fn remaining_space_counts_all_files() {
     assert_eq!(layout(FILE - 4096, 10_000).left(), 14_096);
 }
 
 #[test]
-fn a_file_too_many_is_for_relief_alone() {
+fn extra_file_is_only_for_reclaiming_space() {
     let prepared = FILE - 4096;
     let starved = Layout { extra: FILE, ..layout(FILE, prepared) };
     assert_eq!(starved.fit(4096, Class::Entry), Fit::No);

@@ -1,4 +1,4 @@
-//! Journal files that are right in every checksum and wrong in what they say. Most were found by the fuzz targets.
+//! Journal files with valid checksums and invalid contents. Most cases come from the fuzz targets.
 
 use super::*;
 use crate::{
@@ -21,12 +21,12 @@ const FILE: FileHeader = FileHeader { cluster_id: 0, node_id: 0, home: 0, file_s
 
 type Frame = (FrameKind, Vec<u8>);
 
-/// The first file of a journal, with a flush for each row of frames, all about group 1.
+/// Builds the first journal file, with one commit per row of frames, all for group 1.
 fn file(flushes: &[Vec<Frame>]) -> Vec<u8> {
     file_after((0, 0), FILE, flushes).0
 }
 
-/// A file whose flushes follow one of this number and header crc; and what follows them.
+/// Builds a file that continues from the given commit number and header CRC, and returns the new pair.
 fn file_after((last, mut prev_crc): (u64, u32), header: FileHeader, flushes: &[Vec<Frame>]) -> (Vec<u8>, (u64, u32)) {
     let mut bytes = vec![0; header.file_len as usize];
     bytes[..64].copy_from_slice(&header.encode());
@@ -49,7 +49,7 @@ fn config() -> LogConfig {
     LogConfig { journal_file_bytes: FILE.file_len, flush_bytes_max: 4 * BLOCK_BYTES, disk_reserve_bytes: 0, ..LogConfig::default() }
 }
 
-/// A node whose home has these journal files.
+/// Returns a node whose log directory has these journal files.
 fn node_with(files: Vec<Vec<u8>>) -> Sim {
     let sim = Sim::new(1);
     let written = sim.block_on(NodeId(1), |rt| async move {
@@ -67,7 +67,7 @@ fn node_with(files: Vec<Vec<u8>>) -> Sim {
     sim
 }
 
-/// Opens the home, and appends a record to group 1 if it is told how many bytes of it.
+/// Opens the log and optionally appends a record of `append` bytes to group 1.
 fn open_on(sim: &Sim, append: Option<usize>) -> Result<crate::Recovered, LogError> {
     let opened = sim.block_on(NodeId(1), move |rt| async move {
         let (log, recovered) = Log::open(rt, PathBuf::from("/home"), config()).await?;
@@ -108,7 +108,7 @@ fn trim(start: u64, settled: Settled) -> Frame {
     (FrameKind::Trim, out)
 }
 
-/// A group in a checkpoint: start, end, last index, and what is settled of it.
+/// Builds a checkpoint frame from start offset, end offset, last index and flush position.
 fn group(start: u64, end: u64, last: u64, settled: Settled) -> Frame {
     let mut group = crate::group::Group::new(GroupId(1), GroupConfig::default());
     (group.start_offset, group.end_offset, group.last_index, group.settled) = (Offset(start), Offset(end), Index(last), settled);
@@ -125,7 +125,7 @@ fn refused(flushes: &[Vec<Frame>]) {
 }
 
 #[test]
-fn what_follows_from_the_checkpoint_is_opened() {
+fn consistent_journal_opens() {
     open_with(file(&[vec![end(0)], vec![create()]])).expect("sound");
     open_with(file(&[vec![group(5, 5, 9, Settled { index: Index(9), next_offset: Offset(5), ..Settled::default() }), end(1)]]))
         .expect("sound");
@@ -138,7 +138,7 @@ fn a_journal_without_a_checkpoint_is_refused_before_anything_is_appended_to_it()
 }
 
 #[test]
-fn a_checkpoint_of_a_group_that_cannot_be_is_refused() {
+fn invalid_group_checkpoint_is_rejected() {
     let settled = |index, next| Settled { index: Index(index), next_offset: Offset(next), ..Settled::default() };
     refused(&[vec![group(0, 0, 0, settled(1, 0)), end(1)]]);
     refused(&[vec![group(0, 0, 1, settled(1, 1)), end(1)]]);
@@ -155,7 +155,7 @@ fn a_trim_past_the_end_is_refused() {
 }
 
 #[test]
-fn a_flush_that_was_cut_where_no_room_was_left_stays_cut_when_the_journal_goes_on_in_another_file() {
+fn torn_commit_stays_discarded_after_rolling_to_the_next_file() {
     let mut flushes = vec![vec![]; 15];
     flushes[0] = vec![group(5, 5, 0, Settled { next_offset: Offset(5), ..Settled::default() }), end(1)];
     let mut bytes = file(&flushes);
@@ -173,7 +173,7 @@ fn a_flush_that_was_cut_where_no_room_was_left_stays_cut_when_the_journal_goes_o
     }
 }
 
-/// Two groups, and of the second file's checkpoint only the first of them: the power went while it was written.
+/// Returns a node that lost power while writing the second file's checkpoint.
 fn cut_short(behind: &[Vec<Frame>], prepared: bool) -> Sim {
     let group = group(5, 5, 0, Settled { next_offset: Offset(5), ..Settled::default() });
     let (first, last) = file_after((0, 0), FILE, &[vec![group.clone(), end(1)], vec![]]);
@@ -184,7 +184,7 @@ fn cut_short(behind: &[Vec<Frame>], prepared: bool) -> Sim {
 }
 
 #[test]
-fn a_file_whose_checkpoint_was_cut_short_is_begun_anew() {
+fn file_with_incomplete_checkpoint_is_discarded() {
     for prepared in [false, true] {
         let sim = cut_short(&[vec![]], prepared);
         let recovered = open_on(&sim, Some(2 * BLOCK_BYTES)).expect("nothing was acked that is in it");
@@ -213,13 +213,12 @@ fn a_file_without_a_checkpoint_between_others_is_refused() {
     assert!(matches!(&opened, Err(LogError::Corrupt { file, .. }) if file.ends_with("00000002.jnl")), "{opened:?}");
 }
 
-/// Found by the fuzz target: the journal opened, since the missing flush was taken for its end; and when that had been written over,
-/// it did not open any more, since the head behind it was seen.
+/// Fuzzer regression: the missing commit was taken for the journal's end. Once it was overwritten, recovery reached the corrupt header after it and failed.
 #[test]
-fn a_rotten_head_behind_the_end_is_seen_at_once() {
+fn corrupt_header_past_the_end_is_detected_immediately() {
     let mut bytes = file(&[vec![end(0)], vec![create()], vec![(FrameKind::GroupDrop, Vec::new())]]);
     let block = |n: usize| FIRST_FLUSH as usize + n * BLOCK_BYTES;
-    // The second flush was never written, says the disk now; and the head of the third has lost a bit.
+    // Zero the second commit and flip a bit in the header of the third.
     bytes[block(1)..block(2)].fill(0);
     bytes[block(2) + 8] ^= 1;
     let opened = open_with(bytes);

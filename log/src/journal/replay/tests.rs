@@ -12,7 +12,7 @@ struct Script {
 }
 
 impl Script {
-    /// A first file with the checkpoint of no group, and group 1.
+    /// Starts a first file with an empty checkpoint and creates group 1.
     fn new() -> Self {
         let mut script = Self { replay: Replay::default() };
         script.replay.begin_file(1, true);
@@ -57,7 +57,7 @@ impl Script {
 }
 
 #[test]
-fn unsettled_entries_come_back_into_memory() {
+fn unflushed_entries_are_restored_to_the_tail() {
     let mut script = Script::new();
     for i in 0..4 {
         script.entry(i + 1, i).expect("follows");
@@ -70,7 +70,7 @@ fn unsettled_entries_come_back_into_memory() {
 }
 
 #[test]
-fn what_does_not_follow_is_damage() {
+fn inconsistent_frames_are_corruption() {
     let mut script = Script::new();
     script.entry(1, 0).expect("follows");
     assert!(script.entry(3, 1).is_err(), "a gap in indexes");
@@ -85,16 +85,16 @@ fn what_does_not_follow_is_damage() {
 }
 
 #[test]
-fn entries_that_are_neither_settled_nor_there_are_damage() {
+fn missing_unflushed_entries_are_corruption() {
     let mut script = Script::new();
     script.entry(1, 0).expect("follows");
-    // As if the file with entries 2 and 3 had gone: the checkpoint knows them, the frames do not come.
+    // Simulate losing the file with entries 2 and 3: the checkpoint counts them, but their frames are missing.
     script.replay.groups.get_mut(&GroupId(1)).expect("created").last_index = Index(3);
     assert!(script.replay.finish().is_err());
 }
 
 #[test]
-fn a_trim_settles_what_it_overtakes() {
+fn trim_advances_the_flush_position() {
     let mut script = Script::new();
     for i in 0..3 {
         script.entry(i + 1, i).expect("follows");
@@ -105,7 +105,7 @@ fn a_trim_settles_what_it_overtakes() {
 }
 
 #[test]
-fn a_replica_that_was_trimmed_within_a_batch_knows_that_it_is_committed() {
+fn trim_within_a_batch_implies_it_is_committed() {
     let mut script = Script::new();
     let mut config = Vec::new();
     encode_config(&GroupConfig::default(), &mut config);
@@ -129,7 +129,7 @@ fn a_replica_that_was_trimmed_within_a_batch_knows_that_it_is_committed() {
 }
 
 #[test]
-fn a_replica_that_begins_behind_what_is_committed_is_damage() {
+fn start_offset_past_the_high_watermark_is_corruption() {
     let mut group = Group::new(GroupId(1), GroupConfig::default());
     group.replica = Some(Box::new(Replica::new(Bytes::new())));
     (group.start_offset, group.end_offset) = (Offset(5), Offset(9));

@@ -10,7 +10,7 @@ fn sector(seal: Seal, position: u64, fill: u8) -> Vec<u8> {
 }
 
 #[test]
-fn every_flipped_bit_is_rot_or_harmless_and_never_a_tear() {
+fn bit_flip_is_corruption_or_harmless_but_never_torn() {
     let good = sector(SEAL, 8192, 7);
     assert_eq!(SEAL.check(8192, &good), State::Good);
     for bit in 0..SECTOR_BYTES * 8 {
@@ -23,7 +23,7 @@ fn every_flipped_bit_is_rot_or_harmless_and_never_a_tear() {
 
 proptest! {
     #[test]
-    fn the_checksum_is_crc_32_begun_from_the_start(nonce: u64, stamp: u32, place in 0_u64..1 << 40, content in prop::collection::vec(any::<u8>(), CONTENT_BYTES)) {
+    fn checksum_equals_seeded_crc32(nonce: u64, stamp: u32, place in 0_u64..1 << 40, content in prop::collection::vec(any::<u8>(), CONTENT_BYTES)) {
         let (seal, position) = (Seal { nonce, stamp }, place * SECTOR_BYTES as u64);
         let mut begun = crc32fast::Hasher::new_with_initial(seal.start(position));
         begun.update(&content);
@@ -32,7 +32,7 @@ proptest! {
 }
 
 #[test]
-fn a_sector_torn_at_any_byte_is_no_rot() {
+fn torn_sector_is_not_corrupt() {
     let new = sector(SEAL, 8192, 7);
     for old in [vec![0; SECTOR_BYTES], sector(Seal { stamp: 76, ..SEAL }, 8192, 6), sector(Seal { nonce: 1, stamp: 0x0100_004d }, 8192, 6)]
     {
@@ -46,7 +46,7 @@ fn a_sector_torn_at_any_byte_is_no_rot() {
 }
 
 #[test]
-fn a_sector_of_another_place_or_life_does_not_pass() {
+fn sector_with_another_position_or_nonce_is_rejected() {
     let good = sector(SEAL, 8192, 7);
     assert_ne!(SEAL.check(8704, &good), State::Good);
     assert_ne!(Seal { nonce: SEAL.nonce ^ 1, ..SEAL }.check(8192, &good), State::Good);
@@ -54,7 +54,7 @@ fn a_sector_of_another_place_or_life_does_not_pass() {
 }
 
 #[test]
-fn what_is_written_over_a_disarmed_flush_never_looks_like_its_rot() {
+fn overwrite_after_clearing_stamps_never_looks_corrupt() {
     for (seal, newer) in [(SEAL, Seal { stamp: 78, ..SEAL }), (SEAL.head(), Seal { stamp: 78, ..SEAL }.head())] {
         let old = sector(seal, 8192, 7);
         let mut disarmed = old.clone();
@@ -76,7 +76,7 @@ fn what_is_written_over_a_disarmed_flush_never_looks_like_its_rot() {
 }
 
 #[test]
-fn a_head_is_rotten_if_it_bears_the_stamp_of_what_follows() {
+fn head_with_the_stamp_of_a_later_sector_is_corrupt() {
     let seal = |i| if i == 0 { SEAL.head() } else { SEAL };
     let mut block: Vec<u8> = (0..8).flat_map(|i| sector(seal(i), 4096 + i * 512, 3)).collect();
     block[5] ^= 1;
@@ -93,7 +93,7 @@ fn a_head_is_rotten_if_it_bears_the_stamp_of_what_follows() {
 
 proptest! {
     #[test]
-    fn content_comes_back(content in proptest::collection::vec(any::<u8>(), 0..3000), from in 0usize..3000, len in 0usize..3000) {
+    fn content_round_trips(content in proptest::collection::vec(any::<u8>(), 0..3000), from in 0usize..3000, len in 0usize..3000) {
         let mut flush = Vec::new();
         for piece in content.chunks(CONTENT_BYTES) {
             let mut bytes = piece.to_vec();
@@ -112,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000), start in 0usize..5000, len in 0usize..5000) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000), start in 0usize..5000, len in 0usize..5000) {
         let _ = head_is_rotten(1, 2, &bytes);
         copy_content(&bytes, start..start + len, &mut Vec::new());
     }

@@ -23,7 +23,7 @@ fn flush(position: u64, seq: u64, prev: u32, payloads: &[&[u8]]) -> (Vec<u8>, u3
 }
 
 #[test]
-fn what_gather_makes_is_accepted_at_its_place_and_nowhere_else() {
+fn commit_is_accepted_only_at_its_position() {
     let (bytes, crc) = flush(8192, 5, 77, &[b"one", b"two"]);
     let chain = Chain { next_seq: 5, prev_crc: Some(77) };
     let Look::Expected(header, found) = look(&bytes, &FILE, 8192, &chain) else { panic!("not accepted") };
@@ -39,7 +39,7 @@ fn what_gather_makes_is_accepted_at_its_place_and_nowhere_else() {
     assert!(matches!(look(&bytes, &FILE, 8192, &Chain { prev_crc: Some(78), ..chain }), Look::Unchained(_)));
 }
 
-/// What a look at the flush and then at its body says.
+/// Checks a commit's header, then its body.
 fn verdict(bytes: &[u8], position: u64, chain: &Chain) -> Result<Vec<u8>, String> {
     match look(bytes, &FILE, position, chain) {
         Look::Expected(header, _) => {
@@ -51,7 +51,7 @@ fn verdict(bytes: &[u8], position: u64, chain: &Chain) -> Result<Vec<u8>, String
 }
 
 #[test]
-fn every_flipped_bit_is_rot_or_harmless() {
+fn bit_flip_is_corruption_or_harmless() {
     let large = [5; 5000];
     for payloads in [&[&b"payload"[..], b""][..], &[&large[..]], &[]] {
         let (good, _) = flush(4096, 1, 0, payloads);
@@ -70,11 +70,11 @@ fn every_flipped_bit_is_rot_or_harmless() {
 }
 
 #[test]
-fn whatever_sectors_are_missing_it_is_a_tear() {
+fn missing_sectors_mean_a_torn_write() {
     let (new, _) = flush(4096, 7, 0, &[&[5; 9000]]);
     let (old, _) = flush(4096, 6, 0, &[&[6; 9000]]);
     let chain = Chain { next_seq: 7, prev_crc: None };
-    // An older flush in this very place was torn, cut, and its stamps taken away.
+    // An older commit at this position was torn and had its stamps cleared.
     let mut old = old;
     disarm(&Seal { nonce: FILE.nonce, stamp: 1006 }, &mut old);
     let (middle, _) = flush(0, 6, 0, &[&[6; 15_000]]);
@@ -96,14 +96,14 @@ fn whatever_sectors_are_missing_it_is_a_tear() {
 }
 
 #[test]
-fn a_file_that_ends_inside_a_flush_cuts_it() {
+fn file_ending_inside_a_commit_is_torn() {
     let (bytes, _) = flush(4096, 1, 0, &[&[5; 9000]]);
     let Look::Expected(header, _) = look(&bytes, &FILE, 4096, &Chain { next_seq: 1, prev_crc: None }) else { panic!("not accepted") };
     assert_eq!(read_body(&header, &bytes[..5000], &mut Vec::new()), Err(Fault::Torn { position: 4096 + 4608 }));
 }
 
 #[test]
-fn an_empty_flush_is_a_mark_and_proves_what_came_before() {
+fn sync_marker_proves_earlier_commits() {
     let (mark, _) = flush(12_288, 9, 5, &[]);
     assert_eq!(mark.len(), 4096);
     let torn = vec![7; 8192];
@@ -115,7 +115,7 @@ fn an_empty_flush_is_a_mark_and_proves_what_came_before() {
 }
 
 #[test]
-fn old_flushes_of_a_torn_past_prove_nothing() {
+fn stale_commits_prove_nothing() {
     let (stale, _) = flush(8192, 3, 5, &[b"cut long ago"]);
     assert_eq!(find_proof(&stale, &FILE, 8192, &Chain { next_seq: 4, prev_crc: Some(1) }), None);
 }

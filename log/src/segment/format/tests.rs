@@ -34,13 +34,13 @@ fn index() -> impl Strategy<Value = Vec<BlockIndex>> {
 
 proptest! {
     #[test]
-    fn a_name_comes_back(base in any::<u64>(), generation in any::<u32>()) {
+    fn name_round_trips(base in any::<u64>(), generation in any::<u32>()) {
         let name = SegmentName { base_offset: Offset(base), generation };
         prop_assert_eq!(SegmentName::parse(&name.to_string()), Some(name));
     }
 
     #[test]
-    fn a_header_comes_back_and_a_flipped_bit_is_seen(header in header(), bit in 0..HEADER_USED * 8) {
+    fn header_round_trips_and_detects_bit_flips(header in header(), bit in 0..HEADER_USED * 8) {
         let mut bytes = header.encode();
         prop_assert_eq!(bytes.len() as u64, HEADER_BYTES);
         prop_assert_eq!(SegmentHeader::decode(&bytes), Ok(header));
@@ -49,7 +49,7 @@ proptest! {
     }
 
     #[test]
-    fn a_block_comes_back_and_a_flipped_bit_is_seen(
+    fn block_round_trips_and_detects_bit_flips(
         header in block(),
         data in proptest::collection::vec(any::<u8>(), 0..300),
         group in any::<u64>(),
@@ -70,7 +70,7 @@ proptest! {
     }
 
     #[test]
-    fn a_footer_comes_back_and_a_flipped_bit_is_seen(
+    fn footer_round_trips_and_detects_bit_flips(
         index in index(),
         blocks in 1..1000_u64,
         n in any::<[u64; 2]>(),

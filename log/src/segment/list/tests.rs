@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 const GROUP: GroupId = GroupId(3);
 
-/// Blocks of these lengths, one behind the other from `position` on.
+/// Returns consecutive blocks of these lengths, starting at `position`.
 fn blocks(position: u64, lens: &[u32]) -> Vec<BlockIndex> {
     let mut at = position;
     let one = |len: &u32| {
@@ -31,7 +31,7 @@ fn read(group: GroupId, end: u64, bytes: &[u8]) -> Result<Vec<BlockIndex>, Damag
 }
 
 proptest! {
-    /// From the last list backwards, each block of each chunk is found once, and each list takes no 4 KiB beyond its own.
+    /// Following the lists backwards finds each block once, and listing earlier blocks never enlarges a chunk.
     #[test]
     fn lists_lead_back_to_all_blocks(chunks in proptest::collection::vec(proptest::collection::vec(1..9_000_u32, 1..90), 1..40)) {
         let mut file = vec![0; HEADER_BYTES as usize];
@@ -58,7 +58,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_and_a_wrong_place_are_seen(lens in proptest::collection::vec(1..9_000_u32, 1..200), bit in any::<prop::sample::Index>()) {
+    fn bit_flip_and_wrong_position_are_detected(lens in proptest::collection::vec(1..9_000_u32, 1..200), bit in any::<prop::sample::Index>()) {
         let own = blocks(HEADER_BYTES, &lens);
         let mut bytes = vec![7; lens.iter().sum::<u32>() as usize];
         let data = bytes.len();
@@ -74,7 +74,7 @@ proptest! {
     }
 }
 
-/// Small chunks list those before them: a start takes a read for many of them, not one for each.
+/// Small chunks list their predecessors, so one read covers many chunks.
 #[test]
 fn small_chunks_share_their_lists() {
     let mut all: Vec<BlockIndex> = Vec::new();
@@ -93,9 +93,9 @@ fn small_chunks_share_their_lists() {
     assert_eq!(list.len(), (BLOCK_BYTES - 1000 - FRONT_BYTES - LIST_TAIL_BYTES) / INDEX_ENTRY_BYTES);
 }
 
-/// Checksums may be right and the list wrong all the same: it is told.
+/// An inconsistent list is rejected even if its checksums match.
 #[test]
-fn lists_that_lie_are_refused() {
+fn inconsistent_lists_are_rejected() {
     let refused = |own: &[BlockIndex], position: u64| {
         let mut bytes = vec![7; 200];
         end_chunk(GROUP, position, own, &[], &mut bytes);

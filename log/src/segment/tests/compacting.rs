@@ -1,4 +1,4 @@
-//! Compaction: what stays, what goes, within which memory, and what a crash leaves.
+//! Compaction tests: retained records, memory limits and crash recovery.
 
 use super::*;
 use crate::segment::compact::{self, Budget, Compacted, run_within};
@@ -33,7 +33,7 @@ fn config() -> GroupConfig {
     GroupConfig { segment_bytes: 1, compact: true, delete_retention_ms: 1_000, ..GroupConfig::default() }
 }
 
-/// Appends each run of entries as a segment; the last one is the growing one.
+/// Appends each run of entries as a segment; the last one is active.
 async fn segments(rt: &SimRt, runs: Vec<Vec<Entry>>) -> (GroupSegments<SimRt>, Mark) {
     rt.create_dir_all("/groups".as_ref()).await.expect("create");
     rt.sync_dir("/".as_ref()).await.expect("sync");
@@ -62,9 +62,9 @@ async fn left(group: &GroupSegments<SimRt>) -> Vec<u64> {
     rows(group).await.iter().map(|r| r.offset).collect()
 }
 
-/// However little memory there is, the outcome of running until nothing is left to do is the same, and it comes to an end.
+/// Repeated compaction terminates and keeps the newest records, whatever the memory budget.
 #[test]
-fn any_budget_leads_to_the_same_end() {
+fn compaction_converges_with_any_budget() {
     let log: Vec<Pair> = (0..240).map(|n| pair(n * n % 37, Some("some value"))).collect();
     for keys_max in [1, 2, 5, 16, 36, 37, 1000] {
         let log = log.clone();
@@ -81,7 +81,7 @@ fn any_budget_leads_to_the_same_end() {
                 work += 1;
                 assert!(work <= 6, "{keys_max} keys at a time: each run must leave fewer dirty segments");
             }
-            // With the growing segment's 40 records untouched, exactly the newest of each key of the others is there.
+            // Expect the newest sealed record of each key and all 40 records of the active segment.
             let newest: BTreeMap<_, _> = (0..200).map(|n| (log[n].0.clone(), n as u64)).collect();
             let mut expected: Vec<u64> = newest.into_values().collect();
             expected.sort_unstable();
@@ -91,15 +91,15 @@ fn any_budget_leads_to_the_same_end() {
             if keys_max >= 37 {
                 assert_eq!(got, expected);
             }
-            // In rounds, too, every dirty segment was looked at in full: no key twice among the clean ones of one run.
+            // Every dirty segment was compacted, even when that took several rounds.
             assert!(group.sealed().iter().all(|s| s.name.generation > 0), "{keys_max} keys at a time: a segment was left dirty");
         });
     }
 }
 
-/// One dirty segment with more keys than fit: rounds find all that is superseded, in it and before it.
+/// For a dirty segment with more keys than fit, multiple rounds find all superseded records.
 #[test]
-fn rounds_find_what_one_look_would() {
+fn multiple_rounds_match_a_single_pass() {
     for keys_max in [1, 3, 7, 1000] {
         on_sim(move |rt| async move {
             let run = |range: std::ops::Range<u64>| range.map(|n| one(n, &pair(n % 23, Some("v")), false)).collect::<Vec<_>>();
@@ -110,7 +110,7 @@ fn rounds_find_what_one_look_would() {
     }
 }
 
-/// The clean head may hold more keys than memory does: it must not be compacted again and again in place of what is new.
+/// A clean prefix with more keys than fit in memory must not starve the dirty segments.
 #[test]
 fn a_large_clean_head_does_not_stop_the_rest() {
     on_sim(|rt| async move {
@@ -137,9 +137,9 @@ fn a_large_clean_head_does_not_stop_the_rest() {
     });
 }
 
-/// A tombstone stays for the retention time counted from its first compaction, not from what its producer says of time.
+/// Tombstone retention counts from the first compaction, not from the producer's timestamp.
 #[test]
-fn tombstones_stay_for_their_time() {
+fn tombstones_are_kept_until_the_delete_horizon() {
     on_sim(|rt| async move {
         let log = [pair(1, Some("a")), pair(2, Some("b")), pair(1, None), pair(3, Some("c"))];
         let runs = log.iter().zip(0..).map(|(p, at)| vec![one(at, p, false)]).collect();
@@ -150,7 +150,7 @@ fn tombstones_stay_for_their_time() {
         assert_eq!(left(&group).await, [1, 2, 3], "the value goes, the tombstone stays");
         let stone = rows(&group).await[1].clone();
         assert!(stone.is_tombstone() && stone.timestamp == 1_002);
-        // A later run within the time keeps it and does not grant more; one past the time lets it go.
+        // A run before the horizon keeps the tombstone without extending it; a later run removes it.
         for (n, later, expected) in [(4_u64, now + 1_000, vec![1, 2, 3, 4]), (5, now + 1_001, vec![1, 3, 4, 5])] {
             mark = group
                 .append(vec![one(n, &pair(n, Some(&"v".repeat(5000))), false)], Offset(n + 1), &config(), 0, 10_000)
@@ -164,7 +164,7 @@ fn tombstones_stay_for_their_time() {
     });
 }
 
-/// What a producer writes where compaction writes its horizon is not believed.
+/// A delete horizon set by a producer is not trusted.
 #[test]
 fn a_producers_horizon_is_ignored() {
     on_sim(|rt| async move {
@@ -180,10 +180,9 @@ fn a_producers_horizon_is_ignored() {
     });
 }
 
-/// Nobody here knows whether a transaction was committed: its records replace nothing. Neither do those of a batch that
-/// readers cannot parse.
+/// Transactional records may be aborted and supersede nothing. Neither do records of an unparsable batch.
 #[test]
-fn uncertain_records_replace_nothing() {
+fn transactional_and_unparsable_records_supersede_nothing() {
     on_sim(|rt| async move {
         let mut builder = Builder::new(Compression::None, 256);
         for key in [1, 2] {
@@ -217,9 +216,9 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))
 }
 
-/// Terms are needed for as long as the entries are: they stay with their blocks.
+/// Compacted blocks keep the terms of their entries.
 #[test]
-fn terms_stay() {
+fn compaction_preserves_terms() {
     on_sim(|rt| async move {
         let log = [pair(1, Some("a")), pair(1, Some("b")), pair(2, Some("c"))];
         let runs = log.iter().zip(0..).map(|(p, at)| vec![one(at, p, false)]).collect();
@@ -232,9 +231,9 @@ fn terms_stay() {
 }
 
 #[test]
-fn a_reader_whose_end_lies_in_what_was_compacted_away_gets_on() {
+fn read_ending_in_a_compaction_gap_makes_progress() {
     on_sim(|rt| async move {
-        // One key: of ten records the last is left, far behind the end that the reader came with.
+        // One key: only the last of ten records remains, past the read's end offset.
         let runs = vec![(0..10).map(|n| one(n, &pair(1, Some("v")), false)).collect(), vec![one(10, &pair(2, Some("v")), false)]];
         let (group, mark) = segments(&rt, runs).await;
         compact(&group, mark, 5_000, 100).await;
@@ -265,9 +264,9 @@ fn compacting_facts(name: SegmentName, next: u64, max_timestamp: i64) -> group::
     group::Sealed { name, next_offset, last_index, bytes: 100, max_timestamp, created_ms: 0, arrived_ms: ARRIVED_MS }
 }
 
-/// Settling goes on while a compaction runs, and trims come: whatever overtakes what, the log is whole from its start on.
+/// With concurrent flushes, trims and compaction in any order, the log stays complete from its start offset.
 #[test]
-fn appends_and_trims_go_on_beside_a_compaction() {
+fn appends_and_trims_run_concurrently_with_compaction() {
     let (mut compacted, mut given_up) = (0, 0);
     for seed in 0..200_u64 {
         let (done, trimmed) = Sim::new(seed)
@@ -320,7 +319,7 @@ fn appends_and_trims_go_on_beside_a_compaction() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// Against the rule itself: a record stays exactly if it has no key, or is the newest of its key among the sealed ones.
+    /// A sealed record is kept exactly if it has no key or is the newest sealed record of its key.
     #[test]
     fn the_newest_of_each_key_stays(log in proptest::collection::vec((proptest::option::of(0..12_u64), any::<bool>()), 2..120), cuts in proptest::collection::btree_set(1..119_usize, 0..6), keys_max in 1..20_usize) {
         on_sim(move |rt| async move {
@@ -342,7 +341,7 @@ proptest! {
                 let expected: Vec<u64> = (0..log.len()).filter(stays).map(|n| n as u64).collect();
                 assert_eq!(left(&group).await, expected);
             }
-            // Reading finds the same after a start.
+            // A restart reads the same records.
             let before = rows(&group).await;
             let again = reopen(&rt, mark, 0).await.expect("opens");
             assert_eq!(rows(&again).await, before);

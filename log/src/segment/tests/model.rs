@@ -1,5 +1,4 @@
-//! A group's segments against a plain list of records, under random work: appending, rolling, starting anew, losing what was
-//! never noted, trimming, compacting, reading at any place in any portions, looking up times.
+//! Model test of a group's segments against a list of records, with random appends, rolls, restarts, unjournaled writes, trims, compactions, reads and timestamp lookups.
 
 use super::*;
 use crate::segment::compact::{Budget, pick, run_within};
@@ -7,7 +6,7 @@ use millpond_batch::Record;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// So many batches of so many records, value size, codec.
+    /// Appends `batches` batches of `records` records with the given value size and codec.
     Append {
         batches: u8,
         records: u8,
@@ -16,7 +15,7 @@ enum Step {
         noted: bool,
     },
     Restart,
-    /// To this part of what is there, in 255ths.
+    /// Trims this fraction of the log, in 255ths.
     Trim(u8),
     Compact {
         keys_max: u8,
@@ -49,11 +48,11 @@ const NOW_MS: i64 = 50_000;
 struct World {
     rt: SimRt,
     group: GroupSegments<SimRt>,
-    /// What the segments must hold from `start` on.
+    /// Expected records from `start` on.
     log: Vec<Record>,
     start: u64,
     end: u64,
-    /// What the journal would say, and the end of the log by that.
+    /// The mark that the journal would have recorded.
     mark: Option<Mark>,
     last_index: u64,
 }
@@ -102,7 +101,7 @@ impl World {
         if noted {
             self.mark = Some(mark);
         } else {
-            // The crash came before the note: nobody may count on it, and a start finds it gone.
+            // Crash before the journal records the append, so the restart discards it.
             (self.log, self.end, self.last_index) = before;
             self.restart().await;
         }
@@ -115,7 +114,7 @@ impl World {
     }
 
     async fn trim(&mut self, to: u8) {
-        // Never past the end: the growing segment stays the journal's mark.
+        // Stay below the end, so that the active segment remains the journal's mark.
         let to = self.place(to).min(self.end.saturating_sub(1));
         self.start = self.start.max(to);
         self.group.remove_before(Offset(self.start)).await.expect("trim");

@@ -1,4 +1,4 @@
-//! Reading: what is open, kept and read ahead, and blocks that lie.
+//! Read tests: open files, caching, readahead and inconsistent blocks.
 
 use super::*;
 use crate::segment::{chunk::check_entries, file::unpack_checked, format::BlockHeader};
@@ -20,10 +20,9 @@ fn noise(base: u64, count: u64) -> Vec<Entry> {
     (base..base + count).map(entry).collect()
 }
 
-/// A replay of several segments, in reads of any size, gives every record once; blocks are read ahead, within bounds, and
-/// nothing of that is left once it has been fetched.
+/// A sequential scan returns each record once for any read size. Readahead stays within its budget and is fully consumed.
 #[test]
-fn a_replay_reads_ahead_and_misses_nothing() {
+fn sequential_scan_uses_readahead_and_misses_nothing() {
     for bytes_max in [1, 5_000, 200_000, 1 << 20, 5 << 20] {
         on_sim(move |rt| async move {
             rt.create_dir_all("/groups".as_ref()).await.expect("create");
@@ -52,9 +51,9 @@ fn a_replay_reads_ahead_and_misses_nothing() {
     }
 }
 
-/// Readers at random places are no replay.
+/// Random reads are not detected as sequential.
 #[test]
-fn reads_here_and_there_read_nothing_ahead() {
+fn random_reads_do_not_trigger_readahead() {
     on_sim(|rt| async move {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
@@ -95,9 +94,9 @@ fn many_groups_share_few_files() {
     });
 }
 
-/// A block may have a right checksum and be wrong all the same: our own bug, or somebody's work. It is told, not skipped.
+/// A block made inconsistent by a bug or tampering is reported even if its checksum matches.
 #[test]
-fn blocks_that_lie_are_refused() {
+fn inconsistent_blocks_are_rejected() {
     let entries = some(0, 4, 50);
     let chunk = encode_chunk(&entries, Offset(4), ChunkOptions { group: GROUP, position: 4096, level: 0 }, &[]);
     let (header, data) = format::check_block(GROUP, 4096, &chunk.bytes).expect("sound");
@@ -118,7 +117,7 @@ fn blocks_that_lie_are_refused() {
     assert!(unpack_checked(GROUP, &lied, &whole).is_err());
 }
 
-/// Every byte of a small sealed segment and of a growing one: flipped, it is told, or it was padding that nobody reads.
+/// A flip in any byte of a sealed or active segment is reported, unless it is in unread padding.
 #[test]
 fn every_byte_is_guarded() {
     let sim = Sim::new(9);
@@ -157,8 +156,7 @@ fn every_byte_is_guarded() {
             }
         }
     }
-    // Two heads of 48 bytes, two blocks, a footer of 4 KiB and the growing segment's list, which goes from its block to the end,
-    // are told to the last byte; the rest is zeros up to whole 4 KiB, and the list that the footer has made superfluous.
+    // Checksums cover two 48-byte headers, two blocks, the 4 KiB footer and the active segment's list. The rest is padding and the sealed segment's list, which the footer supersedes.
     let block = |base| {
         let options = ChunkOptions { group: GROUP, position: 4096, level: 0 };
         encode_chunk(&some(base, 3, 40), Offset(base + 3), options, &[]).index[0].len
@@ -166,10 +164,9 @@ fn every_byte_is_guarded() {
     assert_eq!(told, 2 * 48 + block(0) + block(3) + 4096 + (4096 - block(3)), "{silent} bytes were taken for padding");
 }
 
-/// Whoever has verified a group can read all of it, also several blocks at once with what lies between them. Found by the simulator
-/// of clusters (its seed 44864).
+/// A verified group is fully readable, including the gaps between blocks. Regression from the cluster simulator (seed 44864).
 #[test]
-fn what_was_verified_can_be_read() {
+fn verified_segments_are_readable() {
     let filled = || {
         let sim = Sim::new(9);
         let mark = sim.block_on(NODE, |rt| async move {
@@ -177,7 +174,7 @@ fn what_was_verified_can_be_read() {
             rt.sync_dir("/".as_ref()).await.expect("sync");
             let (group, config) = (fresh(&rt), GroupConfig { segment_bytes: 32 << 10, ..GroupConfig::default() });
             let mut mark = None;
-            // Of some chunks the list does not fit behind the block any more, and has 4 KiB of its own.
+            // In some chunks the list does not fit after the block and takes another 4 KiB.
             for run in 0..10 {
                 let entries = some(run * 3, 3, 1200 + 10 * run as usize);
                 mark = Some(group.append(entries, Offset(run * 3 + 3), &config, 0, 10_000).await.expect("append"));
@@ -206,9 +203,9 @@ fn what_was_verified_can_be_read() {
     assert!(refused > all / 2, "{refused} of {all} sectors are missed");
 }
 
-/// What a start reads of a growing segment does not depend on how much lies in it, but for its index.
+/// Opening an active segment reads only its index.
 #[test]
-fn a_growing_segment_is_opened_without_reading_it() {
+fn active_segment_is_opened_without_reading_its_blocks() {
     let sim = Sim::new(4);
     let runs = 100;
     let (mark, blocks) = sim

@@ -37,7 +37,7 @@ fn refused(change: impl FnOnce(&mut Manifest)) -> bool {
 }
 
 #[test]
-fn a_manifest_comes_back() {
+fn manifest_round_trips() {
     let manifest = some();
     let bytes = manifest.encode();
     assert_eq!(Manifest::decode(&bytes), Ok(manifest.clone()));
@@ -52,7 +52,7 @@ fn a_manifest_comes_back() {
 }
 
 #[test]
-fn what_no_snapshot_is_gets_refused() {
+fn invalid_manifest_is_rejected() {
     assert!(refused(|m| m.index = Index(0)) && refused(|m| m.next_offset = Offset(u64::MAX)) && refused(|m| m.start_offset = Offset(31)));
     assert!(refused(|m| m.members.index = Index(51)), "members of an entry that is not in it");
     assert!(refused(|m| m.term = Term(6)) && refused(|m| m.index = Index(39)), "terms of other entries");
@@ -63,7 +63,7 @@ fn what_no_snapshot_is_gets_refused() {
 
 proptest! {
     #[test]
-    fn changed_bytes_are_refused_or_mean_something(at in 0..400_usize, bit in 0..8_u32) {
+    fn bit_flip_is_rejected_or_round_trips(at in 0..400_usize, bit in 0..8_u32) {
         let mut bytes = some().encode().to_vec();
         let at = at % bytes.len();
         bytes[at] ^= 1 << bit;
@@ -73,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn junk_is_survived(junk in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(junk in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = Manifest::decode(&junk);
     }
 }
