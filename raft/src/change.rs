@@ -1,4 +1,4 @@
-//! Changes of a group's members, as entries carry them: Raft's own message, whose context says where new replicas live.
+//! Encoding of membership changes in log entries: a Raft `ConfChangeV2` whose context maps new replicas to their nodes.
 
 use crate::members::RaftId;
 use bytes::{BufMut, BytesMut};
@@ -6,18 +6,18 @@ use millpond_runtime::{NodeId, codec::Reader};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
 
-/// What to change.
+/// A single membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A replica that has all entries and does not vote.
+    /// Adds a replica that receives all entries but does not vote.
     AddLearner(RaftId, NodeId),
-    /// A replica that votes; a learner becomes one.
+    /// Adds a voter, or promotes a learner.
     AddVoter(RaftId, NodeId),
-    /// A replica goes.
+    /// Removes a replica.
     Remove(RaftId),
 }
 
-/// Raft's message. Several changes go through a joint configuration (Ongaro's thesis, 4.3), which is left by itself.
+/// Builds the Raft message for `changes`. Multiple changes go through a joint configuration (Ongaro's thesis, 4.3), which is left automatically.
 #[must_use]
 pub fn message(changes: &[Change]) -> ConfChangeV2 {
     let mut out = ConfChangeV2::default();
@@ -40,7 +40,7 @@ pub fn message(changes: &[Change]) -> ConfChangeV2 {
     out
 }
 
-/// Raft's message of an entry, and where the new replicas live. An empty one leaves a joint configuration.
+/// Decodes an entry's membership change and the nodes of the new replicas. An empty change leaves a joint configuration.
 pub(crate) fn decode(entry: &Entry) -> Result<(ConfChangeV2, Vec<(RaftId, NodeId)>), String> {
     let change = match entry.get_entry_type() {
         EntryType::EntryConfChange => {

@@ -1,8 +1,6 @@
-//! All groups of one core: what they are asked, what they put into the journal, what they say to other nodes.
+//! Drives all Raft groups of one core: proposals, journal writes and messages to other nodes.
 //!
-//! All groups share the journal of the core, so that one write and one sync serve whatever any of them had to put meanwhile; and all their
-//! messages to a node wait in one queue ([`Queue`]), so that they leave in one frame. Nothing here waits but two tasks: one ticks, one
-//! keeps promises (`Promise`) when the journal has synced. What others say comes in by `incoming`, what Raft wants is done in `ready`.
+//! All groups share the core's journal, so one write and one sync cover all their pending appends. All their messages to a node share one queue ([`Queue`]) and are sent in one frame. Waiting is left to background tasks: one ticks, and one releases held messages (`PendingSync`) once the journal has synced. `incoming` handles peer messages, and `ready` processes Raft's `Ready`.
 
 pub(crate) mod commits;
 mod damage;
@@ -47,45 +45,44 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// How replicas behave. All nodes of a cluster should agree.
+/// Raft settings, which should be the same on all nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftConfig {
-    /// The unit of Raft's time.
+    /// Duration of one Raft tick.
     pub tick: Duration,
-    /// A leader is heard from so often, in ticks.
+    /// Heartbeat interval, in ticks.
     pub heartbeat_ticks: usize,
-    /// A leader that is not heard from for so many ticks, or up to twice as many, is taken for dead. More than `heartbeat_ticks`.
+    /// Election timeout, in ticks, randomized up to twice this value. Must exceed `heartbeat_ticks`.
     pub election_ticks: usize,
-    /// A group in which nothing was done for so many ticks rests: no ticks and no messages until something is done again.
+    /// Idle ticks after which a group quiesces: no ticks and no messages until its next activity.
     pub quiet_ticks: usize,
-    /// So long after an entry is committed followers hear of it if nothing else was said to them meanwhile.
+    /// Delay before followers are sent a new commit index, if no other message has carried it.
     pub commit_after: Duration,
-    /// Groups with numbers below this one, those of the system, do not wait for that.
+    /// Groups with an id below this value (the system groups) broadcast their commit index immediately.
     pub prompt_below: u64,
-    /// With it, leaders answer reads without asking the others for as long as no other can lead by the clock (see `driver/leases.rs`): clocks of any two nodes must not run
-    /// apart by more than so many hundredths. `None`: each read asks a majority. A leader that has died is missed for longer with it. Groups whose
-    /// nodes do not all have it do without; a node that had it and has it no more is to stay away for [`RaftConfig::election_ticks`].
+    /// Maximum clock drift between any two nodes, in percent; enables lease reads (see `driver/leases.rs`).
+    ///
+    /// With `None`, a majority confirms each read. Leases slow down failover after a leader crash. A group uses leases only if all its nodes enable them. A node that disables them must stay down for [`RaftConfig::election_ticks`].
     pub lease_drift_percent: Option<u8>,
-    /// Decides election timeouts.
+    /// Seed for the randomized election timeouts.
     pub seed: u64,
-    /// Entries in one message, in bytes; one entry always goes.
+    /// Maximum entry bytes per message; at least one entry is always sent.
     pub message_bytes_max: usize,
-    /// Messages with entries that a follower has not answered.
+    /// Maximum number of unacknowledged append messages per follower.
     pub messages_in_flight_max: usize,
-    /// Entries of a group that are not committed, in bytes: past it, proposals are refused.
+    /// Maximum uncommitted bytes per group; further proposals are rejected.
     pub uncommitted_bytes_max: usize,
-    /// What waits to be sent to one node, in bytes: past it, messages are dropped, which Raft bears.
+    /// Maximum bytes queued for one node; further messages are dropped, which Raft tolerates.
     pub queue_bytes_max: usize,
-    /// Snapshots that are sent at once, and that are received at once; one piece of each is in memory.
+    /// Maximum number of concurrent snapshot transfers in each direction; each holds one chunk in memory.
     pub snapshots_max: usize,
-    /// One piece of a snapshot, in bytes: whole blocks, at most [`crate::wire::PIECE_BYTES_MAX`].
+    /// Snapshot chunk size, in bytes: whole blocks, at most [`crate::wire::CHUNK_BYTES_MAX`].
     pub snapshot_piece_bytes: usize,
-    /// Entries that are read again for replicas that lag leave no faster, all together, in bytes per second; and slower while writers wait for longer than
-    /// else, as snapshots do.
+    /// Total rate limit for entries sent to lagging replicas, in bytes per second. As with snapshots, the rate drops while write latency is elevated.
     pub lag_bytes_per_second: u64,
-    /// Snapshots leave no faster, all together, in bytes per second. Pieces become smaller if they would take long by that.
+    /// Total rate limit for outgoing snapshots, in bytes per second. Chunks shrink if they would take too long at this rate.
     pub snapshot_bytes_per_second: u64,
-    /// A snapshot of which nothing is heard for so many ticks is given up.
+    /// Ticks of inactivity after which a snapshot transfer is aborted.
     pub snapshot_patience_ticks: usize,
 }
 
@@ -129,141 +126,141 @@ impl RaftConfig {
     }
 }
 
-/// It is not known what became of an entry: its leader no longer leads, or another has put something else in its place. The same batch of an
-/// idempotent producer may be sent again, and takes effect once.
+/// The outcome of a proposal is unknown: leadership changed, or another leader overwrote the entry.
+///
+/// An idempotent producer may resend the batch; it takes effect once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the leader changed before the entry was committed: whether it will be is unknown")]
 pub struct Lost;
 
-/// A proposal is refused, and has had no effect.
+/// Reason a proposal was rejected. The proposal had no effect.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The group does not live here, or has to be repaired.
+    /// The group has no local replica, or the replica needs repair.
     #[error("group {0} is not served here")]
     Unknown(GroupId),
-    /// Another replica leads, if any does.
+    /// This replica is not the leader.
     #[error("another replica leads the group")]
     NotLeader {
-        /// Where it lives, as far as it is known.
+        /// The leader's node, if known.
         leader: Option<NodeId>,
     },
-    /// Too much is not committed yet, or leadership is being handed over: to be tried again.
+    /// Too much data is uncommitted, or a leadership transfer is in progress. Retryable.
     #[error("the group takes no proposal for the moment")]
     Busy,
-    /// The log refuses it.
+    /// The log rejected the proposal.
     #[error(transparent)]
     Log(#[from] LogError),
 }
 
-/// An entry on its way.
+/// An in-flight proposal.
 #[derive(Debug)]
 pub struct Proposed {
-    /// Of its first record.
+    /// Offset of the first record.
     pub offset: Offset,
-    /// Whether the log had it already.
+    /// Whether the log already contained the batch.
     pub duplicate: bool,
     committed: oneshot::Receiver<Result<(), Lost>>,
 }
 
 impl Proposed {
-    /// Whether it is known what has become of it: [`Proposed::committed`] would not wait.
+    /// Returns whether the outcome is available, so that [`Proposed::committed`] would not wait.
     #[must_use]
     pub fn is_decided(&self) -> bool {
         !self.committed.is_empty() || self.committed.is_terminated()
     }
 
-    /// What has become of one that is decided.
+    /// Returns the outcome of a decided proposal.
     pub fn outcome(&mut self) -> Result<(), Lost> {
         self.committed.try_recv().unwrap_or(Err(Lost))
     }
 
-    /// Returns when a quorum has synced it.
+    /// Waits until a quorum has synced the entry.
     pub async fn committed(mut self) -> Result<Offset, Lost> {
         self.decided().await.map(|()| self.offset)
     }
 
-    /// The same for whoever keeps it; to be awaited to its end once at the most.
+    /// Waits like `committed` without consuming the proposal. Must be awaited to completion at most once.
     pub async fn decided(&mut self) -> Result<(), Lost> {
         (&mut self.committed).await.unwrap_or(Err(Lost))
     }
 }
 
-/// How a replica stands.
+/// Status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its own id.
+    /// This replica's id.
     pub me: RaftId,
-    /// Whether it leads.
+    /// Whether this replica is the leader.
     pub leads: bool,
-    /// Whether it may answer for the group: it leads, and has applied an entry of its own term, and with it everything that any leader before it
-    /// has acknowledged (Ongaro's thesis, 6.4).
+    /// Whether this replica may serve requests: it is the leader and has applied an entry of its own term, and thus everything earlier leaders acknowledged (Ongaro's thesis, 6.4).
     pub serves: bool,
-    /// Whom it follows, if it knows.
+    /// The current leader, if known.
     pub leader: Option<RaftId>,
-    /// Where that lives, if it knows.
+    /// The leader's node, if known.
     pub leader_node: Option<NodeId>,
-    /// The newest term it has seen.
+    /// The highest term seen.
     pub term: Term,
     /// The last entry applied.
     pub applied: Index,
-    /// Whether it rests, since nobody has asked anything of the group for a while.
+    /// Whether the replica is quiescent because the group is idle.
     pub quiet: bool,
 }
 
-/// All replicas of a driver, counted.
+/// Counts of a driver's replicas by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Those that take part.
+    /// Running replicas.
     pub replicas: u64,
-    /// Those of them that rest.
+    /// Running replicas that are quiescent.
     pub resting: u64,
-    /// Those of them that know no leader.
+    /// Running replicas without a known leader.
     pub leaderless: u64,
-    /// Those that take no part any more.
+    /// Replicas that no longer participate in their group.
     pub broken: u64,
 }
 
 /// Counts since the driver's start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Reads for followers that lag, of segments or of much that is in memory.
+    /// Catch-up reads for lagging followers, from segments or from a large in-memory backlog.
     pub lag_reads: u64,
-    /// Of those, where the entries were gone.
+    /// Catch-up reads whose entries were already deleted.
     pub lag_gone: u64,
-    /// Replicas that began anew since their log had no room.
+    /// Replica restarts caused by a log without capacity.
     pub begun_anew: u64,
-    /// Entries that were not taken for want of room.
+    /// Entries rejected because the log had no capacity.
     pub refused: u64,
-    /// Changes of members carried out.
+    /// Membership changes applied.
     pub changes: u64,
-    /// Snapshots that were offered to replicas elsewhere.
+    /// Snapshots offered to remote replicas.
     pub snapshots_offered: u64,
-    /// Snapshots that took the place of what a replica here had.
+    /// Snapshots installed by local replicas.
     pub snapshots_installed: u64,
-    /// Pieces of snapshots that were asked for again, since no answer came.
+    /// Snapshot chunk requests retried after a timeout.
     pub snapshots_resumed: u64,
-    /// Snapshots of which nothing came, here or elsewhere.
+    /// Failed snapshot transfers, incoming or outgoing.
     pub snapshots_failed: u64,
-    /// Pieces of snapshots that left for replicas elsewhere.
+    /// Snapshot chunks sent.
     pub snapshot_pieces: u64,
-    /// Their bytes.
+    /// Snapshot bytes sent.
     pub snapshot_bytes: u64,
-    /// Leaders that replicas here have come to know, or have become: their groups' elections, as they are seen here.
+    /// New leaders observed by local replicas, including themselves.
     pub elections: u64,
-    /// Messages that replicas here had for others.
+    /// Raft messages produced by local replicas.
     pub messages: u64,
-    /// Groups that this node led and that came to rest.
+    /// Times a group led by this node quiesced.
     pub rests: u64,
-    /// Replicas that were woken since their leader's node was silent, or had begun another life.
+    /// Replicas woken because their leader's node went silent or changed its incarnation.
     pub woken: u64,
-    /// Reads that a leader answered by its lease, asking nobody.
+    /// Reads served under a leader lease, without a quorum round trip.
     pub lease_reads: u64,
 }
 
 impl Counters {
-    /// Adds those of another driver.
+    /// Adds another driver's counters.
     pub fn add(&mut self, other: &Self) {
-        // A field that is added to the struct is to be added here.
+        // The exhaustive pattern forces new fields to be added here.
         let Self {
             lag_reads,
             lag_gone,
@@ -301,15 +298,15 @@ impl Counters {
     }
 }
 
-/// Told of each entry that is committed here, in order. It must not call the driver.
+/// Callback for each locally committed entry, in order. It must not call the driver.
 type OnCommitted = Box<dyn Fn(GroupId, &Entry)>;
-/// Told of each snapshot that is installed here. It must not call the driver.
+/// Callback for each locally installed snapshot. It must not call the driver.
 type OnInstalled = Box<dyn Fn(GroupId, Index)>;
 
-/// Told where the leader of a group lives and in which term it leads, as far as that is known, whenever that changes here. It must not call the driver.
+/// Callback for leader changes, with the leader's node and term if known. It must not call the driver.
 type OnLeader = Box<dyn Fn(GroupId, Option<(NodeId, Term)>)>;
 
-/// Looked at for every message: where there are thousands, a tree would be in no cache.
+/// Replicas by group. A hash map, because every message needs a lookup and a tree of thousands would miss the CPU cache.
 type Replicas<R> = FxHashMap<GroupId, Box<Replica<R>>>;
 
 struct Inner<R: Rt> {
@@ -319,20 +316,20 @@ struct Inner<R: Rt> {
     raft: Config,
     logger: slog::Logger,
     replicas: RefCell<Replicas<R>>,
-    /// Replicas that must not take part any more, and why.
+    /// Replicas that must no longer participate, with the reason.
     broken: RefCell<BTreeMap<GroupId, String>>,
-    /// Of those, replicas that others speak to in the place of the one here; see [`Driver::is_called`].
+    /// Replica ids that peers have addressed in groups whose local replica is broken; see [`Driver::is_addressed`].
     called: RefCell<BTreeMap<GroupId, BTreeSet<RaftId>>>,
-    /// Groups that are being looked at for damage.
+    /// Groups being checked for corruption.
     doubted: RefCell<BTreeSet<GroupId>>,
     queues: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
     peers: RefCell<Peers>,
-    /// See [`crate::wire::Frame::life`].
+    /// See [`crate::wire::Frame::incarnation`].
     life: Cell<u64>,
-    /// Promises of all groups, by their place in the journal.
+    /// Pending syncs of all groups, ordered by journal position.
     due: RefCell<BTreeSet<(Lsn, GroupId)>>,
     promised: Notify,
-    /// Groups that are led here and of which followers may not have heard how far they are committed; see `driver/commits.rs`.
+    /// Locally led groups whose followers may not know the latest commit index; see `driver/commits.rs`.
     untold: RefCell<BTreeMap<GroupId, commits::Untold>>,
     committed: Notify,
     stopping: Cell<bool>,
@@ -341,14 +338,14 @@ struct Inner<R: Rt> {
     on_leader: RefCell<Option<OnLeader>>,
     on_installed: RefCell<Option<OnInstalled>>,
     snapshots: RefCell<Snapshots<R>>,
-    /// Of what goes to replicas that lag.
+    /// Adaptive rate of traffic to lagging replicas.
     pace: RefCell<Pace>,
     lag_turns: RefCell<Turns>,
-    /// Held by whoever of them has its turn next.
+    /// Held by the catch-up read that is next in line at the rate limiter.
     lag_order: tokio::sync::Mutex<()>,
 }
 
-/// See the module. Cheap to clone.
+/// Driver of all Raft groups on one core. Cheap to clone.
 pub struct Driver<R: Rt>(Rc<Inner<R>>);
 
 impl<R: Rt> Clone for Driver<R> {
@@ -358,7 +355,7 @@ impl<R: Rt> Clone for Driver<R> {
 }
 
 impl<R: Rt> Driver<R> {
-    /// A driver without groups over the log of this core; its tasks run until [`Driver::stop`].
+    /// Starts a driver without groups on this core's log. Its tasks run until [`Driver::stop`].
     #[must_use]
     pub fn start(rt: R, log: Log<R>, config: RaftConfig) -> Self {
         let inner = Inner {
@@ -398,7 +395,7 @@ impl<R: Rt> Driver<R> {
         this
     }
 
-    /// Ends its tasks, and those of its links. The journal is not touched.
+    /// Stops the tasks of the driver and its links. The journal is not affected.
     pub fn stop(&self) {
         self.0.stopping.set(true);
         self.0.promised.notify_waiters();
@@ -415,37 +412,38 @@ impl<R: Rt> Driver<R> {
         self.0.stopping.get()
     }
 
-    /// The door that it goes through.
+    /// Returns the runtime.
     #[must_use]
     pub fn rt(&self) -> &R {
         &self.0.rt
     }
 
-    /// Has `callback` told of each entry that is committed here, in order. It must not call the driver.
+    /// Registers a callback for each locally committed entry, in order. It must not call the driver.
     pub fn on_committed(&self, callback: impl Fn(GroupId, &Entry) + 'static) {
         *self.0.on_committed.borrow_mut() = Some(Box::new(callback));
     }
 
-    /// Has `callback` told where the leader of a group lives and in which term it leads, as far as that is known, whenever that changes here. It must not call
-    /// the driver.
+    /// Registers a callback for leader changes, with the leader's node and term if known. It must not call the driver.
     pub fn on_leader(&self, callback: impl Fn(GroupId, Option<(NodeId, Term)>) + 'static) {
         *self.0.on_leader.borrow_mut() = Some(Box::new(callback));
     }
 
-    /// Has `callback` told of each snapshot that a replica here has installed, once it lasts: all up to the entry is committed, and was not told of
-    /// one by one. It must not call the driver.
+    /// Registers a callback for each installed snapshot, called once the snapshot is durable. It must not call the driver.
+    ///
+    /// All entries up to the given index are committed and are not reported individually.
     pub fn on_installed(&self, callback: impl Fn(GroupId, Index) + 'static) {
         *self.0.on_installed.borrow_mut() = Some(Box::new(callback));
     }
 
-    /// Makes a replica of a group that never had one here. `members` are those that the group began with, whether this replica is one of them
-    /// or is added later: what changed since, it learns from the log.
+    /// Creates a replica of a group that never had one on this node.
+    ///
+    /// `members` is the group's initial membership, even if this replica was added later. The replica learns later changes from the log.
     pub fn create(&self, group: GroupId, config: GroupConfig, members: &Membership) -> Result<(), LogError> {
         self.0.log.create_replica(group, config, members.encode())?;
         self.begin(group, None).map_err(|e| LogError::Replica { group, what: e.to_string() })
     }
 
-    /// Begins with a replica that the log has: all that it has must be on stable media, as after a start. One that is damaged takes no part.
+    /// Opens a replica that exists in the log. All its data must be durable, as it is after startup. A corrupt replica is retired instead.
     pub fn open(&self, group: GroupId) -> Result<(), OpenError> {
         if let Some(what) = self.0.log.damaged(group) {
             self.retire(group, what);
@@ -454,7 +452,7 @@ impl<R: Rt> Driver<R> {
         self.begin(group, Some(self.0.rt.mono()))
     }
 
-    /// Begins with a replica that the log has. `begun` is now if it was there before.
+    /// Starts a replica that exists in the log. `restarted_at` is the current time if the replica has run before.
     fn begin(&self, group: GroupId, begun: Option<Nanos>) -> Result<(), OpenError> {
         let inner = &self.0;
         let mut replica = Replica::open(&inner.log, group, &inner.raft, inner.config.seed, &inner.logger)?;
@@ -467,7 +465,7 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Makes a replica of a group that was alone here, the only one of its group at first: `members` names no other. It leads soon.
+    /// Converts an unreplicated group into a Raft group. `members` must name only this replica, which becomes leader shortly.
     pub async fn adopt(&self, group: GroupId, members: &Membership) -> Result<(), LogError> {
         let lsn = self.0.log.replicate(group, members.encode())?;
         self.0.log.synced(lsn).await?;
@@ -476,20 +474,21 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Has a replica ask for votes now rather than once it misses a leader. Of no effect where others do hear from one, or where it might break the lease of one.
+    /// Starts an election without waiting for the election timeout. Has no effect if the other replicas have a live leader, or if it could violate a lease.
     pub fn campaign(&self, group: GroupId) {
         self.with(group, |replica| {
             if self.keeps_leases() && !replica.is_alone() && (replica.leader().is_some() || self.is_young(replica)) {
                 return;
             }
             replica.wake();
-            // Refused where it may not lead.
+            // Raft rejects this if the replica is not eligible to lead.
             let _ = replica.ask(|raw| raw.campaign());
         });
     }
 
-    /// Returns when a later start of this replica would find all committed that it has applied by now. Else that may be forgotten until a leader says it again,
-    /// which must not be where something was done on the strength of it that cannot be undone.
+    /// Persists the applied index as the commit index and waits until it is durable.
+    ///
+    /// Otherwise a restart may forget the commit index until a leader resends it. Call this before an irreversible action that depends on it.
     pub async fn keep_commit(&self, group: GroupId) -> Result<(), LogError> {
         let put = self.with(group, |replica| {
             if replica.applied > replica.hard.commit {
@@ -502,7 +501,7 @@ impl<R: Rt> Driver<R> {
         self.0.log.synced(put.unwrap_or(Err(LogError::UnknownGroup { group }))?).await
     }
 
-    /// Takes no part in a group any more; what the log has of it stays.
+    /// Stops participating in a group. Its data stays in the log.
     pub fn close(&self, group: GroupId) {
         let mut replicas = self.0.replicas.borrow_mut();
         let gone = self.take_out(&mut replicas, group, false);
@@ -514,7 +513,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Takes a replica out; those who count on it are told if it leads, or `led` a moment ago.
+    /// Removes a replica, and wakes its quiescent followers if it is the leader or just was (`led`).
     fn take_out(&self, replicas: &mut Replicas<R>, group: GroupId, led: bool) -> Option<Box<Replica<R>>> {
         let gone = replicas.remove(&group)?;
         if led || gone.is_leader() {
@@ -524,13 +523,13 @@ impl<R: Rt> Driver<R> {
         Some(gone)
     }
 
-    /// Groups of which a replica takes part here.
+    /// Returns the groups with a running local replica.
     #[must_use]
     pub fn all(&self) -> Vec<GroupId> {
         self.groups(|_| true)
     }
 
-    /// How a replica stands; `None` if it does not live here or is broken.
+    /// Returns a replica's status, or `None` if it is absent or broken.
     #[must_use]
     pub fn status(&self, group: GroupId) -> Option<Status> {
         let replicas = self.0.replicas.borrow();
@@ -547,7 +546,7 @@ impl<R: Rt> Driver<R> {
         })
     }
 
-    /// Counts since its start.
+    /// Returns the counters since the driver started.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.0.counters.get()
@@ -559,13 +558,13 @@ impl<R: Rt> Driver<R> {
         self.0.counters.set(counters);
     }
 
-    /// Who the members of a group are, as far as this replica has applied that; `None` if it does not live here or is broken.
+    /// Returns the membership the local replica has applied, or `None` if the replica is absent or broken.
     #[must_use]
     pub fn members(&self, group: GroupId) -> Option<Membership> {
         self.0.replicas.borrow().get(&group).map(|replica| replica.members.clone())
     }
 
-    /// Up to where each replica of a group is known to have the log; `None` if this one does not lead.
+    /// Returns each replica's match index, or `None` if the local replica is not the leader.
     #[must_use]
     pub fn matched(&self, group: GroupId) -> Option<BTreeMap<RaftId, Index>> {
         let replicas = self.0.replicas.borrow();
@@ -573,7 +572,7 @@ impl<R: Rt> Driver<R> {
         Some(replica.raw.raft.prs().iter().map(|(id, progress)| (*id, Index(progress.matched))).collect())
     }
 
-    /// Up to where one replica of a group is known to have the log; `None` if this one does not lead, or does not know it.
+    /// Returns the match index of replica `id`, or `None` if it is unknown or the local replica is not the leader.
     #[must_use]
     pub fn matched_by(&self, group: GroupId, id: RaftId) -> Option<Index> {
         let replicas = self.0.replicas.borrow();
@@ -581,7 +580,7 @@ impl<R: Rt> Driver<R> {
         replica.raw.raft.prs().get(id).map(|progress| Index(progress.matched))
     }
 
-    /// All replicas here, counted: one look at each.
+    /// Counts the local replicas by state, in linear time.
     #[must_use]
     pub fn census(&self) -> Census {
         let mut census = Census { broken: self.0.broken.borrow().len() as u64, ..Census::default() };
@@ -593,19 +592,19 @@ impl<R: Rt> Driver<R> {
         census
     }
 
-    /// Why a replica takes no part any more.
+    /// Returns the reason a replica is broken, if it is.
     #[must_use]
     pub fn broken(&self, group: GroupId) -> Option<String> {
         self.0.broken.borrow().get(&group).cloned()
     }
 
-    /// Groups of which a replica here takes no part any more.
+    /// Returns the groups whose local replica is broken.
     #[must_use]
     pub fn all_broken(&self) -> Vec<GroupId> {
         self.0.broken.borrow().keys().copied().collect()
     }
 
-    /// What waits to be sent to a node.
+    /// Returns the send queue for a node.
     pub(crate) fn queue(&self, node: NodeId) -> Rc<Queue> {
         let new = || Rc::new(Queue::new(self.0.config.queue_bytes_max));
         Rc::clone(self.0.queues.borrow_mut().entry(node).or_insert_with(new))
@@ -619,7 +618,7 @@ impl<R: Rt> Driver<R> {
             replica.wake();
             let (tell, committed) = oneshot::channel();
             if let Some(offset) = log.produced(group, header, self.0.rt.wall_ms())? {
-                // Whatever the log ends with, the first copy of the batch lies before.
+                // The original batch is at or before the last entry, so wait for that entry.
                 let last = log.replica(group).ok_or(ProposeError::Unknown(group))?;
                 replica.waiters.push_back(Waiter { index: last.last_index, term: last.last_term, began: self.0.rt.mono(), tell });
                 self.tell_applied(replica);
@@ -642,7 +641,7 @@ impl<R: Rt> Driver<R> {
         .unwrap_or(Err(ProposeError::Unknown(group)))
     }
 
-    /// Changes the members, one change after the other: what is proposed while another is under way is refused.
+    /// Proposes a membership change. Fails while another change is in progress.
     pub fn change(&self, group: GroupId, changes: &[Change]) -> Result<(), ProposeError> {
         let change = crate::change::message(changes);
         self.with(group, |replica| {
@@ -656,7 +655,7 @@ impl<R: Rt> Driver<R> {
         .unwrap_or(Err(ProposeError::Unknown(group)))
     }
 
-    /// Asks something of a replica and does whatever Raft wants then.
+    /// Runs `action` on a replica, then processes Raft's resulting `Ready`.
     fn with<T>(&self, group: GroupId, ask: impl FnOnce(&mut Replica<R>) -> T) -> Option<T> {
         let mut replicas = self.0.replicas.borrow_mut();
         let replica = replicas.get_mut(&group)?;
@@ -711,7 +710,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Groups whose replicas here are as asked, in order.
+    /// Returns the sorted ids of the groups whose local replica satisfies `which`.
     fn groups(&self, which: impl Fn(&Replica<R>) -> bool) -> Vec<GroupId> {
         let replicas = self.0.replicas.borrow();
         let mut groups: Vec<GroupId> = replicas.iter().filter(|(_, replica)| which(replica)).map(|(group, _)| *group).collect();
@@ -727,7 +726,7 @@ impl<R: Rt> Driver<R> {
                 continue;
             };
             if self.0.log.synced(lsn).await.is_err() {
-                // The journal has stopped, and the node will.
+                // The journal has stopped, so the node is about to stop too.
                 return;
             }
             let synced = self.0.log.synced_lsn();
@@ -750,7 +749,7 @@ impl<R: Rt> Driver<R> {
     }
 }
 
-/// Refuses what only a leader may be asked for.
+/// Fails with `NotLeader` unless the replica is the leader.
 fn leads<R: Rt>(replica: &Replica<R>) -> Result<(), ProposeError> {
     if replica.is_leader() {
         return Ok(());

@@ -1,13 +1,18 @@
-//! Replication: many Raft groups on one core, over the journal of that core.
+//! Replication: many Raft groups on one core, sharing that core's journal.
 //!
-//! Raft itself is the `raft` crate, which does no I/O. This room is everything around it, and promises: what a replica says to others
-//! (a vote, an entry that it has) is on stable media first; what is called committed is on stable media of a quorum; the same
-//! seed gives the same run.
+//! The `raft` crate implements the algorithm and does no I/O. This crate provides everything around it, with three guarantees. Votes and entries are durable before a replica acknowledges them. Committed entries are durable on a quorum. The same seed gives the same run.
 //!
-//! In reading order: [`members`] who the replicas of a group are · [`wire`] what nodes say to each other · [`storage`] what Raft sees of the log ·
-//! `replica` one group · `pace` how fast replicas that lag are served · [`change`] changes of members · [`driver`] all groups of a core, snapshots among it · [`link`](mod@link) connections between nodes.
+//! Modules, in reading order:
+//! - [`members`]: group membership
+//! - [`wire`]: the protocol between nodes
+//! - [`storage`]: Raft's view of the log
+//! - `replica`: the state of one group
+//! - `throttle`: rate limits for lagging replicas
+//! - [`change`]: membership changes
+//! - [`driver`]: all groups of a core, including snapshots
+//! - [`link`](mod@link): connections between nodes
 //!
-//! What a replica does with what Raft wants of it:
+//! How a replica processes a `Ready`:
 //!
 //! ```text
 //!   step, propose, tick -> Ready -> journal: hard state (if term or vote changed), entries      one write, one sync for all groups

@@ -1,5 +1,6 @@
-//! Connections between nodes. Each node dials each other one and only sends on what it has dialled, so that messages stay in order for as
-//! long as a connection lasts. All that the other side says there is its welcome.
+//! Connections between nodes.
+//!
+//! Each node dials every other node and sends only on its outgoing connections, so messages stay ordered within a connection. The accepting side sends only the handshake response.
 
 use crate::{
     driver::Driver,
@@ -10,32 +11,33 @@ use bytes::{Bytes, BytesMut};
 use millpond_runtime::{Conn, ConnRead, ConnWrite, IoError, NodeId, Rt, Share, rt::timeout};
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
-/// A connection that is not there after this time is given up.
+/// Timeout for connecting and for the handshake.
 const DIAL_MAX: Duration = Duration::from_secs(2);
-/// A frame that is not sent after this time breaks the connection.
+/// Timeout for sending a frame; the connection is closed when it expires.
 const SEND_MAX: Duration = Duration::from_secs(5);
 /// How long to wait before dialling again.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// A shorter frame is copied out of the memory that it was received into, which its entries would keep.
+/// Frames below this size are copied, so that their entries do not pin the receive buffer.
 const OWN_BYTES_MIN: usize = READ_BYTES_MIN / 4 * 3;
-/// A connection that has lasted so long is dialled again at once: one that is refused over and over is not.
+/// Minimum age of a connection for reconnecting without backoff.
 const STOOD: Duration = Duration::from_millis(500);
-/// The least that is read at a time.
+/// Minimum buffer space reserved per read.
 const READ_BYTES_MIN: usize = 64 * 1024;
 
 /// Why a connection of a peer ended.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// It broke.
+    /// The connection failed.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// It does not speak as a peer does.
+    /// The peer violated the protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
 }
 
-/// Sends what the driver has for a node, dialling it whenever that is needed, until the driver stops or `dial` does not know any more where the node is, and what
-/// to greet it with.
+/// Spawns a task that sends the driver's messages to a node, reconnecting as needed.
+///
+/// `dial` supplies the address and the handshake. The task ends when it returns `None` or the driver stops.
 pub fn link<R: Rt>(driver: &Driver<R>, to: NodeId, dial: impl Fn() -> Option<(SocketAddr, Greeting)> + 'static) {
     let link = Link { driver: driver.clone(), queue: driver.queue(to), to, dial: Box::new(dial) };
     driver.rt().spawn("raft link", Share::Serve, async move { link.run().await });
@@ -66,7 +68,7 @@ impl<R: Rt> Link<R> {
                 }
                 self.driver.unreachable(self.to);
                 if rt.mono() - began >= STOOD.as_nanos() as u64 {
-                    // Whether its node still is there is to be known at once.
+                    // Reconnect immediately to find out whether the node is still up.
                     self.queue.beat();
                 } else {
                     rt.sleep(AGAIN_AFTER).await;
@@ -75,7 +77,7 @@ impl<R: Rt> Link<R> {
         }
     }
 
-    /// Dials once there is something to say, and sends until it breaks or the driver stops.
+    /// Connects once there is a frame to send, then sends until the connection fails or the driver stops.
     async fn connected(&self, at: SocketAddr, greeting: Greeting) -> Result<(), LinkError> {
         let rt = self.driver.rt();
         let ended = |doing: &str| IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::UnexpectedEof.into() };
@@ -96,7 +98,7 @@ impl<R: Rt> Link<R> {
             timeout(rt, SEND_MAX, write.send(&frame)).await.map_err(|_| late("send to a peer"))??;
             envelopes = loop {
                 let next = async { Ok(self.queue.take().await) };
-                // The other side says nothing on this connection: whatever comes is its end, which a send would notice only the second time.
+                // The peer sends nothing more, so any read result means that it closed the connection. Sending would detect that only on the second attempt.
                 let ended = async { Err(read.recv(&mut nothing).await.err().unwrap_or_else(|| ended("a peer has ended the connection"))) };
                 match futures_lite::future::or(next, ended).await? {
                     Some(envelopes) => break envelopes,
@@ -109,8 +111,9 @@ impl<R: Rt> Link<R> {
     }
 }
 
-/// Reads what a peer sends on a connection that it has dialled, of which `buf` has come already, until it ends or makes no sense. `driver_of`
-/// knows the drivers of this node by the home that is asked for, and whether whoever greets is welcome; `answer` sends it the one thing that is said to it.
+/// Serves an incoming peer connection until it closes or violates the protocol.
+///
+/// `buf` holds the bytes already received. `driver_of` returns the driver of the requested log directory, or `None` to reject the peer. `respond` sends the handshake response.
 pub async fn accept<R: Rt>(
     read: &mut impl ConnRead,
     answer: impl AsyncFnOnce(Bytes) -> Result<(), IoError>,
@@ -150,7 +153,7 @@ pub async fn accept<R: Rt>(
 /// Reads until there are `len` bytes; false if the stream ends before.
 async fn fill(read: &mut impl ConnRead, buf: &mut BytesMut, len: usize) -> Result<bool, IoError> {
     while buf.len() < len {
-        // What a frame claims is given as it arrives.
+        // Grow the buffer as data arrives instead of trusting the declared frame length.
         buf.reserve(READ_BYTES_MIN.max((len - buf.len()).min(buf.len())));
         if read.recv(buf).await? == 0 {
             return Ok(false);

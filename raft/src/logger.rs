@@ -1,4 +1,4 @@
-//! What the `raft` crate logs, among our own: with the group, the replica and the term that it is about.
+//! Forwards the `raft` crate's log records to `tracing`, with group, replica and term.
 
 use millpond_runtime::GroupId;
 use slog::{Drain, KV, Key, Level, Logger, OwnedKVList, Record, Serializer, o};
@@ -11,7 +11,7 @@ impl Drain for ToTracing {
     type Err = slog::Never;
 
     fn log(&self, record: &Record<'_>, replica: &OwnedKVList) -> Result<(), slog::Never> {
-        // Fields are looked for only if somebody listens: that is how the macros of tracing are.
+        // The `tracing` macros evaluate these fields only if the event is enabled.
         let of = |name| fact(replica, record, name);
         let term = || fact(&record.kv(), record, "term");
         match record.level() {
@@ -21,17 +21,17 @@ impl Drain for ToTracing {
             Level::Warning => {
                 tracing::warn!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg());
             }
-            // Elections of thousands of groups are nothing that an operator reads.
+            // Elections in thousands of groups are too noisy for a higher level.
             _ => tracing::trace!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg()),
         }
         Ok(())
     }
 }
 
-/// A number among what comes with a record.
+/// Returns the numeric field `name` of a log record.
 fn fact(all: &impl KV, record: &Record<'_>, name: &'static str) -> Option<u64> {
     let mut wanted = Wanted { name, found: None };
-    // It refuses nothing.
+    // This serializer never fails.
     let _ = all.serialize(record, &mut wanted);
     wanted.found
 }
@@ -54,7 +54,7 @@ impl Serializer for Wanted {
     }
 }
 
-/// A logger from which those of all replicas are made.
+/// Returns the root logger for all replicas.
 pub(crate) fn logger() -> Logger {
     Logger::root(ToTracing.fuse(), o!())
 }

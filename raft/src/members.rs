@@ -1,12 +1,11 @@
-//! Who the replicas of a group are, and on which nodes.
+//! Group membership: the replicas and their nodes.
 //!
 //! ```text
 //!   | version u8 = 1 | auto leave u8 | me u64 | voters | learners | outgoing voters | next learners | nodes |
 //!   each list: | n u32 | n × id u64 |      nodes: | n u32 | n × (id u64, node u64) |
 //! ```
 //!
-//! Little-endian. Kept by the log as [`millpond_log::Members`], which guards them by the journal's checksums. A replica has an id of its
-//! own that is never used again: one that has lost its disk comes back as somebody else, since what it promised is forgotten.
+//! Little-endian. The log stores it as [`millpond_log::Members`], protected by the journal's checksums. Replica ids are never reused: a replica that lost its disk rejoins under a new id, because it has forgotten its votes and acknowledgements.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{
@@ -20,21 +19,21 @@ use std::collections::BTreeMap;
 pub type RaftId = u64;
 
 const VERSION: u8 = 1;
-/// Replicas of one group at most, in each role.
+/// Maximum number of replicas per group in each role.
 const REPLICAS_MAX: u32 = 64;
 
-/// See the module.
+/// The replicas of a group, with their roles and nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Membership {
-    /// The replica that keeps this.
+    /// The local replica.
     pub me: RaftId,
-    /// Raft's view: who votes, who learns, and whether that is changing.
+    /// Raft's configuration: voters, learners and any joint state.
     pub conf: ConfState,
-    /// Where each of them lives.
+    /// The node of each replica.
     pub nodes: BTreeMap<RaftId, NodeId>,
 }
 
-/// The bytes are no membership.
+/// Error for an invalid encoded membership.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the members of a group cannot be read: {0}")]
 pub struct BadMembers(pub String);
@@ -46,14 +45,14 @@ impl From<Short> for BadMembers {
 }
 
 impl Membership {
-    /// Of replica `me` in a group that begins with these voters.
+    /// Returns the initial membership for replica `me`, with all of `nodes` as voters.
     #[must_use]
     pub fn first(me: RaftId, nodes: BTreeMap<RaftId, NodeId>) -> Self {
         let conf = ConfState { voters: nodes.keys().copied().collect(), ..ConfState::default() };
         Self { me, conf, nodes }
     }
 
-    /// As the log keeps it.
+    /// Encodes the membership for storage in the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(64 + 16 * self.nodes.len());

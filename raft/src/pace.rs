@@ -1,44 +1,42 @@
-//! How fast replicas that lag, or are new, get what they lack: no faster than is configured, and slower while writers wait for longer than they would else.
+//! Adaptive rate limit for catching up lagging or new replicas.
 //!
-//! What goes to such replicas shares disks, links and processors with what is written now. The driver tells how long writers wait for a commit, tick by tick. While
-//! that is more than a while ago by much, or for some of them by very much, the rate is halved again and again, down to a floor; then it rises slowly (after LEDBAT, RFC 6817). It begins low, too: how much
-//! disks and processors can bear beside the writers is found out from below. Pure: time is an argument.
+//! Catch-up shares disks, links and CPUs with live writes. The driver reports commit latencies. While the mean is well above the recent baseline, or some latencies are far above it, the rate halves every tick down to a floor. Otherwise it rises slowly to the configured limit (after LEDBAT, RFC 6817). It also starts low, to probe the spare capacity from below. The module is pure: time is an argument.
 
 use millpond_runtime::Nanos;
 use std::collections::VecDeque;
 
-/// The whole rate, in steps.
+/// The full rate, in steps.
 const WHOLE: u64 = 64;
-/// Of which it begins with so many, and again after a pause.
+/// The rate at the start and after a pause, in steps.
 const FIRST: u64 = 8;
-/// It rises by so many steps in a tick.
+/// Rate increase per tick, in steps.
 const RISE: u64 = 1;
-/// Ticks without a replica that lags: after them it begins anew.
+/// Ticks without catch-up traffic after which the rate resets.
 const PAUSE_TICKS: u64 = 20;
-/// It falls no lower than to this, or the configured rate if that is less, in bytes per second: a replica that lags gets there in the end.
+/// Minimum rate in bytes per second, unless the configured rate is lower, so that a replica eventually catches up.
 const FLOOR: u64 = 1 << 20;
-/// Waits are longer if they are more than so many times those of a while ago, and this.
+/// Factor and offset over the baseline beyond which the mean latency counts as elevated.
 const LONGER: (Nanos, Nanos) = (2, 500_000);
-/// One that waits for more than so many times that, and this, is late; and late are too many if they are more than one in so many.
+/// Factor and offset over the baseline beyond which a write is late. The rate drops if more than one in `LATE_ONE_IN` writes is late.
 const LATE: (Nanos, Nanos) = (4, 1_000_000);
 const LATE_ONE_IN: u64 = 20;
-/// A while, in ticks: the shortest waits of the last so many of them are what is compared with.
+/// Window length in ticks. The baseline is the lowest mean latency in the recent windows.
 const WHILE_TICKS: u64 = 200;
-/// How many of them.
+/// Number of windows in the baseline.
 const WHILES: usize = 6;
 
-/// See the module.
+/// Controller that adapts the catch-up rate to commit latency.
 #[derive(Debug)]
 pub(crate) struct Pace {
     share: u64,
     ticks: u64,
-    /// The tick in which it was last asked for by somebody who sends.
+    /// Tick at which a sender last queried the rate.
     used: Option<u64>,
-    /// Of writers whose wait ended since the last tick: how many, how many of them late, and how long together.
+    /// Writes completed since the last tick: count, late count and total latency.
     waited: (u64, u64, Nanos),
     /// The longest wait that is not late.
     late_from: Nanos,
-    /// The shortest mean wait of each while, the last one under way.
+    /// Lowest mean latency of each window; the last window is the current one.
     shortest: VecDeque<Nanos>,
 }
 
@@ -49,13 +47,13 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// A writer has waited for so long.
+    /// Records the commit latency of a write.
     pub(crate) fn waited(&mut self, nanos: Nanos) {
         let (writers, late, together) = self.waited;
         self.waited = (writers + 1, late + u64::from(nanos > self.late_from), together.saturating_add(nanos));
     }
 
-    /// A tick has passed.
+    /// Adjusts the rate. Called on every tick.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
         let (writers, late, nanos) = std::mem::take(&mut self.waited);
@@ -79,7 +77,7 @@ impl Pace {
         }
     }
 
-    /// What of a rate may be used now, in bytes per second, by somebody who sends.
+    /// Returns the part of the configured rate that a sender may use now, in bytes per second.
     pub(crate) fn of(&mut self, bytes_per_second: u64) -> u64 {
         self.used = Some(self.ticks);
         let share = u128::from(bytes_per_second) * u128::from(self.share) / u128::from(WHOLE);
@@ -89,17 +87,17 @@ impl Pace {
 
 const SECOND: u128 = 1_000_000_000;
 
-/// Whose turn it is at such a rate: each waits for those before it. The rate may be another one each time.
+/// FIFO rate limiter whose rate may change between calls.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
-    /// What was taken and not paid by time yet, in bytes, as so many parts of a second.
+    /// Bytes taken but not yet covered by elapsed time, scaled by `SECOND`.
     owed: u128,
-    /// As of then.
+    /// Time at which `owed` was last updated.
     at: Nanos,
 }
 
 impl Turns {
-    /// How long whoever comes next has to wait, if the rate stays as it is.
+    /// Returns how long the next sender must wait at the given rate.
     pub(crate) fn left(&mut self, now: Nanos, bytes_per_second: u64) -> Nanos {
         let rate = u128::from(bytes_per_second.max(1));
         self.owed = self.owed.saturating_sub(u128::from(now.saturating_sub(self.at)) * rate);
@@ -107,12 +105,12 @@ impl Turns {
         Nanos::try_from(self.owed.div_ceil(rate)).unwrap_or(Nanos::MAX)
     }
 
-    /// So many bytes leave.
+    /// Charges `bytes` against the limit.
     pub(crate) fn take(&mut self, bytes: usize) {
         self.owed += bytes as u128 * SECOND;
     }
 
-    /// How long so many bytes have to wait, which leave then.
+    /// Charges `bytes` and returns how long to wait before sending them.
     pub(crate) fn wait(&mut self, now: Nanos, bytes: usize, bytes_per_second: u64) -> Nanos {
         let wait = self.left(now, bytes_per_second);
         self.take(bytes);

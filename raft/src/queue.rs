@@ -1,4 +1,4 @@
-//! What waits to be sent to one node: messages of all groups, in order. Full, it drops what comes, which Raft bears.
+//! Per-node send queue for the messages of all groups. When full, it drops new messages, which Raft tolerates.
 
 use crate::wire::{CUT_BYTES, Envelope};
 use std::{
@@ -7,13 +7,13 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// See the module.
+/// Bounded FIFO queue of messages to one node.
 pub(crate) struct Queue {
     bytes_max: usize,
     waiting: RefCell<(VecDeque<Envelope>, usize)>,
-    /// A frame is to leave, with messages or without.
+    /// Whether a frame must be sent even without messages.
     beat: Cell<bool>,
-    /// Whether there is a connection that it leaves on.
+    /// Whether the link to the node is connected.
     connected: Cell<bool>,
     pushed: Notify,
 }
@@ -23,14 +23,14 @@ impl Queue {
         Self { bytes_max, waiting: RefCell::default(), beat: Cell::new(false), connected: Cell::new(false), pushed: Notify::new() }
     }
 
-    /// Takes a message, or drops it.
+    /// Enqueues a message, or drops it if the queue is full.
     pub(crate) fn push(&self, envelope: Envelope) {
         let (waiting, bytes) = &mut *self.waiting.borrow_mut();
         let len = envelope.frame_bytes();
         if *bytes > 0 && *bytes + len > self.bytes_max {
             return;
         }
-        // Whoever takes waits only where nothing is.
+        // The consumer waits only on an empty queue.
         if waiting.is_empty() {
             self.pushed.notify_one();
         }
@@ -38,13 +38,13 @@ impl Queue {
         waiting.push_back(envelope);
     }
 
-    /// Has a frame leave soon, though there may be nothing to say.
+    /// Requests that a frame is sent soon, even an empty one.
     pub(crate) fn beat(&self) {
         self.beat.set(true);
         self.pushed.notify_one();
     }
 
-    /// What goes into one frame; waits for it, or for [`Queue::wake`], which brings none.
+    /// Waits for the messages of the next frame. Returns `None` if only woken by [`Queue::wake`].
     pub(crate) async fn take(&self) -> Option<Vec<Envelope>> {
         if self.waiting.borrow().0.is_empty() && !self.beat.get() {
             self.pushed.notified().await;
@@ -63,28 +63,28 @@ impl Queue {
         (beat || !taken.is_empty()).then_some(taken)
     }
 
-    /// Messages that wait, and their bytes.
+    /// Returns the number and total bytes of queued messages.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         let (waiting, bytes) = &*self.waiting.borrow();
         (waiting.len(), *bytes)
     }
 
-    /// Whether there is a connection that it leaves on.
+    /// Returns whether the link to the node is connected.
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.get()
     }
 
-    /// There is a connection now, or there is none.
+    /// Records the link's connection state.
     pub(crate) fn set_connected(&self, connected: bool) {
         self.connected.set(connected);
     }
 
-    /// Forgets what waits: the node cannot be reached, and it would be old news.
+    /// Drops all queued messages, which would be stale by the time the node is reachable again.
     pub(crate) fn clear(&self) {
         *self.waiting.borrow_mut() = Default::default();
     }
 
-    /// Ends a wait.
+    /// Wakes the consumer.
     pub(crate) fn wake(&self) {
         self.pushed.notify_one();
     }

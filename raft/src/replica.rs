@@ -1,7 +1,9 @@
-//! One group on this core: Raft's state machine over the log, and what is under way.
+//! The local replica of one group: the Raft state machine and its in-flight operations.
 //!
-//! Invariants: nothing is asked of Raft between a `Ready` and its end; the hard state in the journal calls no entry committed that has not been
-//! applied, so that members are never older than the commit; election timeouts are a function of seed, replica and term.
+//! Invariants:
+//! - Raft is not called between taking a `Ready` and advancing it.
+//! - The commit index in the journal never exceeds the applied index, so the stored membership is never older than the commit index.
+//! - Election timeouts are a function of seed, replica and term.
 
 use crate::{
     driver::{Lost, Read, commits::Spared, leases::Lease},
@@ -17,19 +19,19 @@ use slog::Logger;
 use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::oneshot;
 
-/// Replicas that are no members, as far as is known, and have spoken.
+/// Maximum number of remembered senders that are not known members.
 const HEARD_MAX: usize = 64;
 
-/// A promise that may be kept once the journal has synced so far.
+/// Messages held until the journal has synced up to `lsn`.
 pub(crate) struct Promise {
     pub(crate) lsn: Lsn,
-    /// Which `Ready` it is a part of.
+    /// Number of the originating `Ready`.
     pub(crate) number: u64,
-    /// What may be said then.
+    /// Messages to send after the sync.
     pub(crate) messages: Vec<Message>,
 }
 
-/// Somebody who waits for an entry to be committed.
+/// A caller waiting for an entry to commit.
 pub(crate) struct Waiter {
     pub(crate) index: Index,
     pub(crate) term: Term,
@@ -37,52 +39,52 @@ pub(crate) struct Waiter {
     pub(crate) tell: oneshot::Sender<Result<(), Lost>>,
 }
 
-/// A leader, the term in which it leads, and where it lives: a new replica may hear from one before it knows that.
+/// A leader's id, term and node. A new replica may not know the node yet.
 type Followed = (RaftId, Term, Option<NodeId>);
 
-/// See the module.
+/// The local replica of one Raft group.
 pub(crate) struct Replica<R: Rt> {
     pub(crate) group: GroupId,
     pub(crate) members: Membership,
-    /// Where those live that have spoken to it: one that lags hears from a leader that it does not know as a member yet, and must answer.
+    /// Nodes of senders that are not known members: a lagging replica must respond to a leader missing from its membership.
     heard: BTreeMap<RaftId, NodeId>,
     pub(crate) raw: RawNode<Storage<R>>,
-    /// What the journal has, or will have.
+    /// The hard state last appended to the journal, possibly not yet synced.
     pub(crate) hard: HardState,
     /// The last entry applied.
     pub(crate) applied: Index,
-    /// The last place in the journal that this group has put something.
+    /// Journal position of this group's last append.
     pub(crate) last_put: Lsn,
-    /// Bytes of entries that were put there since the start.
+    /// Entry bytes appended since the replica was opened.
     pub(crate) put_bytes: u64,
-    /// In order.
+    /// Messages waiting for a sync, in journal order.
     pub(crate) promises: VecDeque<Promise>,
-    /// In the order of their entries.
+    /// Pending proposals, in index order.
     pub(crate) waiters: VecDeque<Waiter>,
-    /// Reads that wait.
+    /// Pending linearizable reads.
     pub(crate) reads: Vec<Read>,
-    /// Whether it rests; see `driver/rest.rs`.
+    /// Whether the replica is quiescent; see `driver/quiesce.rs`.
     pub(crate) quiet: bool,
-    /// Ticks in which nothing came but heartbeats.
+    /// Ticks without activity other than heartbeats.
     pub(crate) idle_ticks: usize,
-    /// For so many ticks its leadership has been being handed over; see `driver/handover.rs`.
+    /// Ticks since the current leadership transfer started; see `driver/transfer.rs`.
     pub(crate) handing: Option<usize>,
-    /// Heartbeats that need not leave; see `driver/commits.rs`.
+    /// Suppresses redundant heartbeats; see `driver/commits.rs`.
     pub(crate) spared: Spared,
-    /// For how long it may be read without asking anybody, where it leads; see `driver/leases.rs`.
+    /// The leader lease; see `driver/leases.rs`.
     pub(crate) lease: Lease,
-    /// When it began, if it was there before.
+    /// Time of the restart, or `None` for a newly created replica.
     pub(crate) begun: Option<Nanos>,
     was_leader: bool,
-    /// Whom it followed, in which term, and where that lives, when it was last told.
+    /// The leader last reported to the driver.
     followed: Option<Followed>,
     seed: u64,
-    /// In this term it asks for votes so many ticks after the time in which others would not give theirs.
+    /// A term, and the ticks that replace the random part of the election timeout in that term.
     hurried: Option<(u64, usize)>,
 }
 
 impl<R: Rt> Replica<R> {
-    /// Opens what the log has.
+    /// Opens the replica stored in the log.
     pub(crate) fn open(log: &Log<R>, group: GroupId, config: &raft::Config, seed: u64, logger: &Logger) -> Result<Self, OpenError> {
         let found = log.replica(group).ok_or(OpenError::Unknown)?;
         let (storage, members, applied) = Storage::new(log.clone(), group, &found)?;
@@ -115,7 +117,7 @@ impl<R: Rt> Replica<R> {
         Ok(this)
     }
 
-    /// Asks something of Raft. Whatever draws a new election timeout there, it is ours afterwards.
+    /// Runs `action` on the Raft node, then restores the deterministic election timeout in case Raft drew a random one.
     pub(crate) fn ask<T>(&mut self, ask: impl FnOnce(&mut RawNode<Storage<R>>) -> T) -> T {
         let answer = ask(&mut self.raw);
         self.settle_timeout();
@@ -130,8 +132,9 @@ impl<R: Rt> Replica<R> {
         raft.set_randomized_election_timeout(min + after);
     }
 
-    /// Its leader is known to have ended: from here on it votes for others, and if it votes it asks for votes itself after `first` ticks, or as many times
-    /// `turn` later as other voters come before it.
+    /// Shortens the election timeout because the leader is known to be down.
+    ///
+    /// The replica grants votes from now on. A voter campaigns after `first` ticks, plus `stagger` ticks for each surviving voter with a lower id.
     pub(crate) fn hurry(&mut self, first: usize, turn: usize) {
         let raft = &mut self.raw.raft;
         let ended = raft.leader_id;
@@ -145,17 +148,17 @@ impl<R: Rt> Replica<R> {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether its group has no other member, as far as it knows.
+    /// Returns whether the group has no other known member.
     pub(crate) fn is_alone(&self) -> bool {
         self.members.nodes.len() <= 1
     }
 
-    /// Whom it follows, if it knows.
+    /// Returns the current leader, if known.
     pub(crate) fn leader(&self) -> Option<RaftId> {
         Some(self.raw.raft.leader_id).filter(|id| *id != 0)
     }
 
-    /// Where a replica lives, as far as is known: as a member, or since it has spoken.
+    /// Returns a replica's node, from the membership or from its messages.
     pub(crate) fn node_of(&self, id: RaftId) -> Option<NodeId> {
         self.members.nodes.get(&id).or_else(|| self.heard.get(&id)).copied()
     }
@@ -164,7 +167,7 @@ impl<R: Rt> Replica<R> {
         Term(self.raw.raft.term)
     }
 
-    /// A replica has spoken, from this node.
+    /// Records the node from which a replica sent a message.
     pub(crate) fn hear(&mut self, from: RaftId, node: NodeId) {
         if self.members.nodes.get(&from) != Some(&node) {
             if self.heard.len() >= HEARD_MAX {
@@ -174,7 +177,7 @@ impl<R: Rt> Replica<R> {
         }
     }
 
-    /// Where messages go; those to nobody that is known go nowhere.
+    /// Pairs messages with their destination nodes, dropping those to unknown replicas.
     pub(crate) fn address(&self, messages: Vec<Message>) -> impl Iterator<Item = (NodeId, Envelope)> {
         let group = self.group;
         messages.into_iter().filter_map(move |message| {
@@ -183,25 +186,26 @@ impl<R: Rt> Replica<R> {
         })
     }
 
-    /// Tells those whose entry is applied what has become of it; `waited` hears how long each has waited. `term_of` knows the terms of entries.
+    /// Completes the proposals whose entries are applied. `waited` receives each latency, and `term_of` looks up an entry's term.
     pub(crate) fn tell_applied(&mut self, now: Nanos, term_of: impl Fn(Index) -> Option<Term>, mut waited: impl FnMut(Nanos)) {
         while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.index <= self.applied) {
             let outcome = if term_of(waiter.index) == Some(waiter.term) { Ok(()) } else { Err(Lost) };
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = waiter.tell.send(outcome);
             waited(now.saturating_sub(waiter.began));
         }
     }
 
-    /// One that no longer leads cannot say what becomes of its entries, unless it has handed over: then the new leader has them, and commits them. Whether it
-    /// follows somebody else than before, or the same one in another term or elsewhere.
+    /// Handles role changes and returns whether the leader, its term or its node changed.
+    ///
+    /// A deposed leader fails its pending proposals. After a leadership transfer it keeps them, because the new leader has the entries and commits them.
     pub(crate) fn note_role(&mut self) -> bool {
         let (led, leads) = (self.was_leader, self.is_leader());
         self.was_leader = leads;
         match (led, leads) {
             (true, false) if self.handing.is_some() => self.reads.clear(),
             (true, false) => self.lose_waiters(),
-            // What is left over from another time as a leader is not in the order of what comes now.
+            // Waiters left from an earlier term as leader would break the index order.
             (false, true) => {
                 self.lose_proposals();
                 self.spared = Spared::default();
@@ -214,7 +218,7 @@ impl<R: Rt> Replica<R> {
 
     pub(crate) fn lose_waiters(&mut self) {
         self.lose_proposals();
-        // Whoever reads is told by their going.
+        // Dropping the senders fails the reads.
         self.reads.clear();
     }
 
@@ -225,7 +229,7 @@ impl<R: Rt> Replica<R> {
     }
 }
 
-/// A number that looks like chance (the finalizer of splitmix64: Steele, Lea and Flood, "Fast splittable pseudorandom number generators").
+/// Mixes the bits of `n` (the finalizer of splitmix64: Steele, Lea and Flood, "Fast splittable pseudorandom number generators").
 fn scatter(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

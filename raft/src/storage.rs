@@ -1,8 +1,6 @@
-//! What Raft sees of a replica's log, and how entries are written there.
+//! Raft's view of a replica's log, and the conversion between Raft entries and log entries.
 //!
-//! All answers come at once. Entries that Raft has not applied are never settled, and so never leave memory. Those that a follower lacks may lie in
-//! segments: they are [`Wanted`] then, the driver reads them, and Raft asks again. So are those in memory if it lacks many ([`Storage::lags`]): the driver
-//! says when it is their turn. What is not there any more takes a snapshot: the driver takes one, and Raft asks again for that too. Raft never has one to keep itself: see `driver/receipt.rs`.
+//! No call blocks. Unapplied entries are never flushed, so they stay in memory. Entries that a follower needs from segments become a [`CatchUpRead`]: the driver reads them and Raft retries. A large in-memory backlog ([`Storage::lags`]) takes the same path, so that the driver can throttle it. For deleted entries the driver takes a snapshot, and Raft retries as well. Raft never stores a snapshot itself; see `driver/snapshot_receive.rs`.
 
 use crate::{
     driver::lag::{LAG_BYTES_MAX, Progress},
@@ -17,12 +15,12 @@ use raft::{
 };
 use std::{cell::RefCell, collections::BTreeSet};
 
-/// Reads for followers that are under way at once, for one group; more are asked for again later.
+/// Maximum number of concurrent catch-up reads per group; further reads are retried later.
 const FETCHES_MAX: usize = 4;
-/// Bytes of one, if Raft does not say.
+/// Size of a catch-up read if Raft gives no limit.
 const FETCH_BYTES: usize = 1 << 20;
 
-/// A replica as Raft sees it.
+/// Implementation of `raft::Storage` for one replica.
 pub struct Storage<R: Rt> {
     log: Log<R>,
     group: GroupId,
@@ -30,25 +28,25 @@ pub struct Storage<R: Rt> {
     lag: RefCell<Lag>,
 }
 
-/// Entries that a follower lacks, to be read from a segment.
+/// A request to read entries for a lagging follower.
 pub(crate) struct Wanted {
-    /// The first one.
+    /// Index of the first entry.
     pub(crate) low: Index,
-    /// About so many bytes.
+    /// Approximate size limit.
     pub(crate) bytes_max: usize,
-    /// By which Raft knows what it was about.
+    /// Context to pass back to Raft with the result.
     pub(crate) context: GetEntriesContext,
 }
 
-/// A snapshot that followers may have.
+/// A snapshot available to followers.
 pub(crate) struct Offer {
-    /// By which it is known.
+    /// Id of the snapshot.
     pub(crate) number: u64,
     /// Its last entry.
     pub(crate) index: Index,
-    /// The term of that.
+    /// Term of the last entry.
     pub(crate) term: Term,
-    /// The members as of that.
+    /// Membership as of the last entry.
     pub(crate) conf: ConfState,
 }
 
@@ -58,32 +56,32 @@ impl Offer {
     }
 }
 
-/// What followers that lag need.
+/// Catch-up state for lagging followers.
 #[derive(Default)]
 struct Lag {
     wanted: Vec<Wanted>,
-    /// Who of them comes nearer.
+    /// Tracks which followers gain on the log end.
     progress: Progress,
-    /// First entries of what is being read.
+    /// Start indexes of the reads in flight.
     under_way: BTreeSet<u64>,
-    /// What was read, for as long as Raft is told of it.
+    /// Result of a read, kept while it is delivered to Raft.
     fetched: Vec<Entry>,
-    /// Entries up to this one cannot be had any more, as far as is known.
+    /// Highest index known to be deleted.
     gone: u64,
-    /// A snapshot that was taken, and whether one is wanted.
+    /// The available snapshot, if any.
     offer: Option<Offer>,
     wants_snapshot: bool,
 }
 
 impl<R: Rt> Storage<R> {
-    /// Of a group that the log has `found` to be such a replica, with what Raft must know of its beginning.
+    /// Creates the storage for the replica state `found`, and returns it with the initial membership and commit index.
     pub fn new(log: Log<R>, group: GroupId, found: &ReplicaState) -> std::result::Result<(Self, Membership, Index), OpenError> {
         let members = Membership::decode(&found.members.bytes)?;
         if found.members.index > found.last_index {
             let what = format!("they are those of entry {}, and the log ends with {}", found.members.index, found.last_index);
             return Err(BadMembers(what).into());
         }
-        // Members are noted when their entry is applied, and the hard state may not say yet that it is. It must not be applied twice.
+        // The membership is stored when its entry is applied, possibly ahead of the hard state. That entry must not be applied twice.
         let committed = found.committed.max(found.members.index);
         log.commit(group, committed);
         let hard = HardState { term: found.hard.term.0, vote: found.hard.vote, commit: committed.0, ..HardState::default() };
@@ -91,12 +89,12 @@ impl<R: Rt> Storage<R> {
         Ok((Self { log, group, state, lag: RefCell::default() }, members, committed))
     }
 
-    /// What followers need since this was last asked for.
+    /// Takes the catch-up reads requested since the last call.
     pub(crate) fn take_wanted(&self) -> Vec<Wanted> {
         std::mem::take(&mut self.lag.borrow_mut().wanted)
     }
 
-    /// These were read, from `low` on. None: they are gone.
+    /// Stores the entries read from `low` on. `None` means that they were deleted.
     pub(crate) fn fetched(&self, low: Index, entries: Option<Vec<log::Entry>>) {
         let lag = &mut *self.lag.borrow_mut();
         match entries {
@@ -110,32 +108,33 @@ impl<R: Rt> Storage<R> {
         self.lag.borrow_mut().progress.gains(now, piece, bytes, written)
     }
 
-    /// Whether a follower has needed a snapshot that is not there, since this was last asked for.
+    /// Returns whether a follower has needed a new snapshot since the last call.
     pub(crate) fn wants_snapshot(&self) -> bool {
         std::mem::take(&mut self.lag.borrow_mut().wants_snapshot)
     }
 
-    /// A snapshot was taken, or is not to be had any more.
+    /// Sets or clears the available snapshot.
     pub(crate) fn offer(&self, offer: Option<Offer>) {
         self.lag.borrow_mut().offer = offer;
     }
 
-    /// Raft has been told, or nothing came of it.
+    /// Ends the read at `low` after it was delivered to Raft or failed.
     pub(crate) fn forget(&self, low: Index) {
         let lag = &mut *self.lag.borrow_mut();
         lag.under_way.remove(&low.0);
         lag.fetched = Vec::new();
     }
 
-    /// Whether somebody who has nothing from `low` on lags: more than a piece of that is committed, so that no writer waits for it. In memory it would be at hand at
-    /// once; but sent at once, tens of megabytes to a new replica, it would keep disks and processors from those that writers do wait for.
+    /// Returns whether more than one chunk from `low` on is committed, so that no write waits for this follower.
+    ///
+    /// Such a backlog is throttled even if it is in memory: sending tens of megabytes at once would take disk and CPU from the replicas that writes do wait for.
     fn lags(&self, low: u64) -> bool {
         let Some(committed) = self.log.committed_of(self.group).filter(|committed| low <= committed.0) else { return false };
         let piece = self.log.entries_in_memory(self.group, Index(low), committed, LAG_BYTES_MAX);
         piece.is_some_and(|piece| piece.last().is_some_and(|last| last.index < committed))
     }
 
-    /// Entries that are to be read first: if they were just read for a follower.
+    /// Returns the entries of a completed catch-up read, or requests such a read.
     fn lagging(&self, low: u64, high: u64, max_size: Option<u64>, context: GetEntriesContext) -> Result<Vec<Entry>> {
         let lag = &mut *self.lag.borrow_mut();
         if low <= lag.gone {
@@ -155,21 +154,21 @@ impl<R: Rt> Storage<R> {
     }
 }
 
-/// A replica cannot be opened.
+/// Error opening a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The log has no replica of this group.
     #[error("no replica of the group lives here")]
     Unknown,
-    /// Its members cannot be read.
+    /// The stored membership is invalid.
     #[error(transparent)]
     Members(#[from] BadMembers),
-    /// Raft refuses what it finds.
+    /// Raft rejected the stored state.
     #[error("Raft refuses the replica: {0}")]
     Raft(#[from] Error),
 }
 
-/// An entry of the log, for Raft. One that it cannot be is empty, as a leader's first one is.
+/// Converts a log entry to a Raft entry. An unknown type becomes a normal entry, like a leader's initial no-op.
 fn to_raft(entry: log::Entry) -> Entry {
     let mut out = Entry { term: entry.term.0, index: entry.index.0, ..Entry::default() };
     match entry.kind {
@@ -186,7 +185,7 @@ fn to_raft(entry: log::Entry) -> Entry {
     out
 }
 
-/// An entry of Raft, for the log: records are batches as they are; all others are kept behind a byte that tells their type.
+/// Converts a Raft entry to a log entry. Record batches are stored unchanged; other entries are prefixed with a type byte.
 #[must_use]
 pub fn to_log(entry: Entry) -> log::Entry {
     let (index, term, kind) = (Index(entry.index), Term(entry.term), entry.get_entry_type());
@@ -217,8 +216,7 @@ impl<R: Rt> raft::Storage for Storage<R> {
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        // A follower that has installed what it was offered goes on behind that, though the leader may have deleted that entry since: else it would be offered the
-        // same again and again.
+        // A follower that installed the offered snapshot resumes after its last entry, which the leader may have deleted since. Without that entry's term, the same snapshot would be offered forever.
         let offered = || self.lag.borrow().offer.as_ref().filter(|offer| offer.index.0 == index).map(|offer| offer.term);
         let term = self.log.term_of(self.group, Index(index)).or_else(offered).ok_or(Error::Store(StorageError::Unavailable))?;
         Ok(term.0)
@@ -234,7 +232,7 @@ impl<R: Rt> raft::Storage for Storage<R> {
 
     fn snapshot(&self, _: u64, to: u64) -> Result<Snapshot> {
         let lag = &mut *self.lag.borrow_mut();
-        // Who gets it must be a member as of its last entry, and the entries behind that must be there.
+        // The recipient must be a member as of the snapshot's last entry, and all later entries must still exist.
         let fits = |offer: &&Offer| offer.index.0 >= lag.gone && offer.has(to);
         let Some(offer) = lag.offer.as_ref().filter(fits) else {
             lag.wants_snapshot = true;

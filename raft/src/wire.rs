@@ -1,4 +1,4 @@
-//! What nodes say to each other: a greeting, a welcome back, then frames, each with messages of any number of groups.
+//! Wire protocol between nodes: a handshake and its response, then frames that each carry messages of any number of groups.
 //!
 //! ```text
 //!   greeting, 60 bytes: | MPRG | oldest u32 | newest u32 | cluster u64 | from node u64 | to node u64 | home u32 | age u64 | start u64 | crc u32 |
@@ -11,12 +11,9 @@
 //!   entry:   | index u64 | term u64 | type u8 | len u32 | payload |
 //! ```
 //!
-//! Little-endian. Whoever dials says which [`Versions`] of all this it speaks, and is told which one of them both are to speak: the newest that both know. `len` counts what follows it, `crc` (CRC-32) covers what follows it. Payloads are not copied: they leave as pieces of their
-//! own, and arrive as slices of the frame if they are most of it. `life` tells one start of the sender from another, and changes when a replica there breaks; a
-//! frame without messages says that the node lives. The types are numbered as in the `raft` crate; those that a node only says to itself,
-//! and proposals (only leaders propose) are refused. `MsgSnapshot` offers one: `index` and `log term` are those of its last entry, `reject hint` is its
-//! number. Pieces of it are asked for, see [`Said`]. `MsgBeat`, which Raft's library says to itself, means here that the leader has nothing more to
-//! say, see `driver/rest.rs`.
+//! Little-endian. The dialling node sends its supported [`Versions`], and the response selects the newest common one. `len` counts the bytes after it, and `crc` (CRC-32) covers the bytes after it. Payloads are not copied: they are sent as separate buffers, and decoded as slices of the frame if they make up most of it. `incarnation` changes when the sender restarts or loses a leader replica. A frame without messages is a node heartbeat.
+//!
+//! Message types are numbered as in the `raft` crate. Local-only types and proposals (only leaders propose) are rejected. `MsgSnapshot` offers a snapshot: `index` and `log term` identify its last entry, and `reject hint` holds its number. The follower then requests its chunks; see [`Payload`]. `MsgBeat`, local-only in the `raft` crate, here means that the leader quiesces; see `driver/quiesce.rs`.
 
 mod greeting;
 mod pieces;
@@ -39,18 +36,19 @@ pub const HEAD_BYTES: usize = 20;
 const MESSAGE_BYTES: usize = 88;
 /// Bytes of an entry before its payload.
 const ENTRY_BYTES: usize = 21;
-/// Payloads below this are copied into the piece before them: a piece of their own costs more.
+/// Payloads below this size are copied into the preceding buffer, which is cheaper than a separate one.
 const COPIED_BYTES_MAX: usize = 1024;
-/// A message whose payloads are less than this part of their frame has them copied, as a numerator and a denominator: they stay in memory for long, and
-/// would keep what others have sent in the same frame. Those of one message come and go together.
+/// Fraction of the frame (numerator, denominator) below which a message's payloads are copied out.
+///
+/// Payloads stay in memory for a long time and would pin the other messages of the frame. The payloads of one message are freed together.
 const KEPT_PART: (usize, usize) = (3, 4);
-/// Bytes that a read is known by, at most.
+/// Maximum size of a read index request id.
 const READ_BYTES_MAX: usize = 64;
-/// Entries of a message that room is made for before they are read.
+/// Maximum number of entries preallocated when decoding a message.
 const ENTRIES_AT_ONCE: usize = 16;
-/// The longest frame, in bytes: whoever sends cuts earlier, after the message that reaches [`CUT_BYTES`].
+/// Maximum frame size, in bytes. Senders end a frame earlier, after the message that reaches [`CUT_BYTES`].
 pub const BYTES_MAX: usize = FRAME_BYTES_MAX;
-/// A frame that is so long, in bytes, takes no further message.
+/// Frame size, in bytes, at which no further message is added.
 pub const CUT_BYTES: usize = 1 << 20;
 
 /// A message of one replica to another of its group.
@@ -58,36 +56,34 @@ pub const CUT_BYTES: usize = 1 << 20;
 pub struct Envelope {
     /// The group.
     pub group: GroupId,
-    /// What it says.
+    /// The message.
     pub said: Said,
 }
 
-/// What a replica says to another.
+/// Content of a message between replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Said {
-    /// What Raft says. A snapshot that is offered has the index and the term of its last entry, and 8 bytes of data, its number (little-endian); its members
-    /// are not sent.
+    /// A Raft message. A snapshot offer carries the index and term of its last entry, and the snapshot number as 8 little-endian bytes of data. The membership is not sent.
     Raft(Message),
-    /// It wants a piece of a snapshot, or wants its sender to know that it is still at it.
+    /// A request for a snapshot chunk, or a keepalive for the transfer.
     Ask(SnapshotAsk),
-    /// A piece of a snapshot.
+    /// A snapshot chunk.
     Piece(SnapshotPiece),
-    /// A snapshot is installed, or nothing will come of it.
+    /// The end of a snapshot transfer, successful or not.
     End(SnapshotEnd),
 }
 
-/// What one node has sent to another at once.
+/// A batch of messages from one node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// Which life of the sender this is, a number that looks like chance, but for its lowest bit: whether the sender keeps to leases of leaders
-    /// (`driver/leases.rs`).
+    /// The sender's incarnation: a random number whose lowest bit is set if the sender honours leader leases (`driver/leases.rs`).
     pub life: u64,
-    /// What its replicas say.
+    /// The messages of the sender's replicas.
     pub envelopes: Vec<Envelope>,
 }
 
 impl Envelope {
-    /// Bytes that it takes in a frame.
+    /// Returns the encoded size in bytes.
     #[must_use]
     pub fn frame_bytes(&self) -> usize {
         let message = match &self.said {
@@ -100,29 +96,29 @@ impl Envelope {
     }
 }
 
-/// What a peer has sent is not what we speak. The connection is of no use any more.
+/// A protocol violation by a peer. The connection must be closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// It ended too early.
+    /// The message is truncated.
     #[error("a peer's message is cut: {0}")]
     Short(#[from] Short),
-    /// It was changed on its way.
+    /// The data was corrupted in transit.
     #[error("a peer's frame has checksum {found:#010x}, expected {expected:#010x}")]
     Checksum {
-        /// As it says.
+        /// The checksum in the message.
         expected: u32,
-        /// As it is.
+        /// The computed checksum.
         found: u32,
     },
-    /// No sense.
+    /// The message is malformed.
     #[error("a peer says what makes no sense: {0}")]
     Shape(String),
-    /// Another cluster, another node, another version.
+    /// The cluster, node or protocol version does not match.
     #[error("a peer is not whom we expect: {0}")]
     Stranger(String),
 }
 
-/// A frame of these messages from a sender in this life, in pieces to be sent one behind the other.
+/// Encodes a frame as a sequence of buffers to be sent in order.
 #[must_use]
 pub fn encode(life: u64, envelopes: &[Envelope]) -> Vec<Bytes> {
     let mut pieces = Pieces::default();
@@ -141,7 +137,7 @@ pub fn encode(life: u64, envelopes: &[Envelope]) -> Vec<Bytes> {
     pieces.finish(envelopes.len() as u32, life)
 }
 
-/// Bytes of ours and payloads of others, in turns.
+/// Builds a frame from alternating header buffers and shared payloads.
 #[derive(Default)]
 struct Pieces {
     done: Vec<Bytes>,
@@ -201,7 +197,7 @@ impl Pieces {
     }
 }
 
-/// Bytes of the frame at the front of `bytes`, `len` and all, once its first four are there.
+/// Returns the total length of the frame that `bytes` starts with, including `len`, or `None` before four bytes have arrived.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, WireError> {
     let Some(len) = bytes.get(..4) else { return Ok(None) };
     let len = 4 + u32::from_le_bytes([len[0], len[1], len[2], len[3]]) as usize;
@@ -226,7 +222,7 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
     if count > r.left() / MESSAGE_BYTES {
         return Err(WireError::Shape(format!("{count} messages in {} bytes", r.left())));
     }
-    // No more than so many fit into the frame. Growing step by step would move them again and again.
+    // The frame size bounds `count`. Preallocating avoids repeated reallocation.
     let mut envelopes = Vec::with_capacity(count);
     for _ in 0..count {
         envelopes.push(message(&mut r, frame)?);
@@ -254,7 +250,7 @@ fn message(r: &mut Reader<'_>, frame: &Bytes) -> Result<Envelope, WireError> {
     if entries > r.left() / ENTRY_BYTES {
         return Err(WireError::Shape(format!("{entries} entries in {} bytes", r.left())));
     }
-    // Nearly always there is one; many of them have to be there first.
+    // Most messages have one entry. Larger counts are not trusted for preallocation.
     let mut read = Vec::with_capacity(entries.min(ENTRIES_AT_ONCE));
     for _ in 0..entries {
         read.push(entry(r, frame)?);
@@ -268,7 +264,7 @@ fn message(r: &mut Reader<'_>, frame: &Bytes) -> Result<Envelope, WireError> {
     Ok(Envelope { group, said: Said::Raft(m) })
 }
 
-/// Makes the offer of a snapshot of what the head of its message says.
+/// Builds the snapshot offer from the message's header fields.
 fn offered(m: &mut Message) -> Result<(), WireError> {
     if m.index == 0 || m.log_term == 0 || m.log_term > m.term || m.index > i64::MAX as u64 {
         return Err(WireError::Shape(format!("a snapshot of entry {} of term {}, offered in term {}", m.index, m.log_term, m.term)));
@@ -281,12 +277,12 @@ fn offered(m: &mut Message) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The number of a snapshot that is offered: 0 for what nobody offers.
+/// Returns the number of an offered snapshot, or 0 if it has none.
 pub(crate) fn snapshot_number(snapshot: &Snapshot) -> u64 {
     snapshot.data.as_ref().try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// Whether the entries of a message are what Raft counts on.
+/// Checks that a message's entries meet Raft's assumptions.
 fn check_entries(m: &Message) -> Result<(), WireError> {
     match m.get_msg_type() {
         MessageType::MsgAppend => {
@@ -296,7 +292,7 @@ fn check_entries(m: &Message) -> Result<(), WireError> {
                 None => Ok(()),
             }
         }
-        // What a read is known by.
+        // The single entry holds the read's request id.
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if m.entries.len() == 1 && m.entries[0].data.len() <= READ_BYTES_MAX => {
             Ok(())
         }
@@ -322,7 +318,7 @@ fn entry(r: &mut Reader<'_>, frame: &Bytes) -> Result<Entry, WireError> {
     Ok(entry)
 }
 
-/// Those that nodes say to each other.
+/// Decodes a message type, accepting only those exchanged between nodes.
 fn type_of(n: u8) -> Result<MessageType, WireError> {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgBeat, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndex, MsgReadIndexResp, MsgRequestPreVote,

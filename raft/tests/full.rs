@@ -1,4 +1,4 @@
-//! A leader that has no room says why.
+//! Tests that a leader without disk space reports the cause.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -15,9 +15,9 @@ use std::{cell::RefCell, rc::Rc, time::Duration};
 use support::{NODES, Setup, batch};
 
 #[test]
-fn a_leader_whose_disk_is_full_says_so() {
+fn leader_with_full_disk_returns_disk_full() {
     let sim = Sim::new(SimConfig { seed: 1, faults: FaultPlan::none() });
-    // So much is never free.
+    // A reserve that can never be met.
     let setup = Setup { log: LogConfig { disk_reserve_bytes: 1 << 60, ..LogConfig::default() }, ..Setup::default() };
     let drivers: Rc<RefCell<Vec<Driver<SimRt>>>> = Rc::default();
     for node in NODES {

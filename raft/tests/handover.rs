@@ -1,4 +1,4 @@
-//! Leadership that is handed over under load: what was taken before is acknowledged by whoever took it, and the next leader is there at once.
+//! Leadership transfer under load: the old leader acknowledges the proposals it accepted, and the new leader takes over immediately.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -14,7 +14,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 use support::{NODES, Setup, batch, id};
 
 const GROUP: GroupId = GroupId(1);
-/// Well below the time in which a leader is missed.
+/// Well below the election timeout.
 const SOON: Duration = Duration::from_millis(100);
 
 type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver<SimRt>>>>;
@@ -25,7 +25,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Somebody leads.
+    /// Starts a cluster and waits for a leader.
     fn new(seed: u64) -> Self {
         let this = Self { sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }), drivers: Rc::default() };
         for me in NODES {
@@ -53,7 +53,7 @@ fn propose(driver: &Driver<SimRt>) -> Result<millpond_raft::Proposed, millpond_r
 }
 
 #[test]
-fn what_was_taken_before_a_handover_is_acknowledged_after_it() {
+fn proposals_accepted_before_transfer_are_acknowledged() {
     for seed in 0..30 {
         let cluster = Cluster::new(seed);
         for turn in 0..6 {
@@ -80,7 +80,7 @@ fn what_was_taken_before_a_handover_is_acknowledged_after_it() {
 }
 
 #[test]
-fn a_handover_to_one_that_is_gone_comes_to_nothing() {
+fn transfer_to_crashed_node_times_out() {
     let cluster = Cluster::new(1);
     let from = cluster.leader();
     let to = *NODES.iter().find(|node| **node != from).unwrap();

@@ -1,5 +1,4 @@
-//! Replicas that lag where nothing else goes wrong: what they lack is sent no faster than is configured, though all of it is in memory. What they must hold under
-//! all faults is in `cluster`.
+//! Catch-up of lagging replicas without other faults: the rate limit applies even to entries in memory. `cluster` covers catch-up under faults.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -17,7 +16,7 @@ use support::{NODES, Setup, batch};
 
 const GROUP: GroupId = GroupId(1);
 const BATCH_BYTES: usize = 64 << 10;
-/// No run is watched for longer.
+/// Time limit for catching up.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log<SimRt>, Driver<SimRt>)>>>;
@@ -55,7 +54,7 @@ impl Cluster {
         nodes.iter().find(|(_, (_, driver))| driver.status(GROUP).is_some_and(|s| s.leads)).map(|(node, _)| *node).unwrap()
     }
 
-    /// Writes so many bytes, batch by batch, a few milliseconds apart.
+    /// Writes `bytes` in batches a few milliseconds apart.
     fn write(&self, leader: NodeId, bytes: usize) {
         let driver = self.nodes.borrow()[&leader].1.clone();
         let write = |rt: SimRt| async move {
@@ -69,8 +68,7 @@ impl Cluster {
         self.sim.block_on(leader, write).unwrap();
     }
 
-    /// Writes so many bytes while a follower is away, and `more` once it is back, and says how long it takes from then on to have them: [`PATIENCE`] if it
-    /// takes longer.
+    /// Writes `bytes` while a follower is down and `more` after its restart. Returns the time it then needs to catch up, at most [`TIMEOUT`].
     fn catches_up(&self, bytes: usize, more: usize) -> Duration {
         let leader = self.leader();
         let away = NODES.into_iter().find(|node| *node != leader).unwrap();
@@ -95,7 +93,7 @@ impl Cluster {
 }
 
 #[test]
-fn what_is_in_memory_is_sent_no_faster_than_is_configured() {
+fn catch_up_from_memory_is_rate_limited() {
     let bytes = 16 << 20;
     let cluster = Cluster::new(1);
     let rate = cluster.setup.raft.lag_bytes_per_second;
@@ -105,7 +103,7 @@ fn what_is_in_memory_is_sent_no_faster_than_is_configured() {
 }
 
 #[test]
-fn who_lacks_less_than_a_piece_has_it_at_once() {
+fn backlog_below_one_chunk_is_not_throttled() {
     let took = Cluster::new(2).catches_up(3 * BATCH_BYTES, 0);
     assert!(took < Duration::from_millis(300), "{took:?}");
 }
@@ -118,18 +116,18 @@ fn median(run: impl Fn(u64) -> Duration) -> Duration {
 }
 
 #[test]
-fn what_was_not_held_back_is_no_debt() {
+fn unthrottled_traffic_does_not_count_against_limit() {
     let rate = 1 << 20;
-    // More is written than it would be sent: it is not held back, and lacks little when that ends.
+    // Writes exceed the catch-up rate, so the follower is unthrottled and nearly caught up when they end.
     let took = median(|seed| {
         Cluster::with(seed, RaftConfig { lag_bytes_per_second: rate, ..RaftConfig::default() }).catches_up(2 << 20, 64 << 20)
     });
     assert!(took < Duration::from_secs(6), "{took:?}");
 }
 
-/// What comes in one message may be more than the log has room for at the time.
+/// One message may exceed the log's current capacity.
 #[test]
-fn a_follower_takes_of_a_message_what_there_is_room_for() {
+fn follower_accepts_the_entries_that_fit() {
     let setup = Setup::default();
     let log = LogConfig { flush_bytes_max: 256 << 10, unsynced_bytes_max: 512 << 10, ..setup.log.clone() };
     let raft = RaftConfig { lag_bytes_per_second: 256 << 20, ..RaftConfig::default() };

@@ -1,4 +1,4 @@
-//! Reads by a lease: they ask nobody, and end before anybody else can lead.
+//! Lease reads: they need no quorum round trip, and the lease expires before another leader is elected.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -14,7 +14,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 use support::{NODES, Setup, batch, id};
 
 const GROUP: GroupId = GroupId(1);
-/// Time between two looks.
+/// Polling interval.
 const STEP: Duration = Duration::from_millis(5);
 
 type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver<SimRt>>>>;
@@ -26,7 +26,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Somebody leads; these nodes keep to leases. Clocks run wrong by up to 5 hundredths.
+    /// Starts a cluster with leases enabled on `lease_nodes` and waits for a leader. Clocks drift by up to 5%.
     fn new(seed: u64, keep: &[NodeId]) -> Self {
         let faults = FaultPlan { mono_drift: 0.05, ..FaultPlan::none() };
         let this = Self { sim: Sim::new(SimConfig { seed, faults }), drivers: Rc::default(), keep: keep.to_vec() };
@@ -37,13 +37,13 @@ impl Cluster {
 
     fn boot(&self, me: NodeId) {
         let keeps = self.keep.contains(&me).then_some(11);
-        // Nothing rests: whoever is cut off is to miss the leader, and the others are not.
+        // Quiescence is off, so that only a partitioned replica times out on the leader.
         let raft = RaftConfig { lease_drift_percent: keeps, quiet_ticks: usize::MAX, prompt_below: u64::MAX, ..RaftConfig::default() };
         let drivers = Rc::clone(&self.drivers);
         Setup { raft, ..Setup::default() }.boot(&self.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
     }
 
-    /// All that say that they lead and may answer.
+    /// Returns the nodes that consider themselves serving leaders.
     fn leaders(&self) -> Vec<NodeId> {
         let drivers = self.drivers.borrow();
         drivers.iter().filter(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves)).map(|(node, _)| *node).collect()
@@ -57,7 +57,7 @@ impl Cluster {
         self.drivers.borrow()[&node].clone()
     }
 
-    /// Reads by asking, or by a lease; whether it is by a lease.
+    /// Performs a linearizable read and returns whether it used the lease.
     fn reads(&self, node: NodeId) -> bool {
         let (driver, before) = (self.driver(node), self.driver(node).counters().lease_reads);
         let read = driver.clone();
@@ -66,8 +66,7 @@ impl Cluster {
         driver.counters().lease_reads > before
     }
 
-    /// A leader that is cut off is asked, which only a lease answers, and a while passes. Whether somebody else leads then, which must not be while its lease
-    /// holds.
+    /// Starts a read on a partitioned leader, which only a lease can serve, and advances one step. Returns whether another leader exists, and asserts that the lease is not used in that case.
     fn reads_by_lease_beside_another(&self, old: NodeId, seed: u64) -> bool {
         let driver = self.driver(old);
         let (leased, read) = (driver.counters().lease_reads, driver.clone());
@@ -83,7 +82,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_read_that_asked_serves_those_that_follow() {
+fn quorum_read_grants_lease_for_later_reads() {
     let cluster = Cluster::new(1, &NODES);
     let leader = cluster.leader();
     assert!(!cluster.reads(leader), "the first one asks");
@@ -99,9 +98,9 @@ fn a_read_that_asked_serves_those_that_follow() {
     assert!(!cluster.reads(follower) && !cluster.reads(follower), "followers have none");
 }
 
-/// Followers tell readers of what they know to be committed, before the leader's own disk has it. Who asks the leader then, by its lease, is told of no less.
+/// Followers may serve committed entries before the leader's disk has synced them. A later lease read must see at least as much.
 #[test]
-fn a_lease_tells_of_all_that_followers_tell_of() {
+fn lease_read_sees_everything_followers_applied() {
     for seed in 0..8 {
         let cluster = Cluster::new(seed, &NODES);
         let leader = cluster.leader();
@@ -124,7 +123,7 @@ fn a_lease_tells_of_all_that_followers_tell_of() {
 }
 
 #[test]
-fn there_are_no_leases_unless_all_keep_to_them() {
+fn leases_require_support_on_all_nodes() {
     for keep in [&NODES[..0], &NODES[..1], &NODES[1..]] {
         let cluster = Cluster::new(2, keep);
         let leader = cluster.leader();
@@ -132,9 +131,9 @@ fn there_are_no_leases_unless_all_keep_to_them() {
     }
 }
 
-/// The leader hears nobody any more, and is heard by nobody. Its clock may be the slowest, those of the others the fastest.
+/// The leader is fully partitioned. Its clock may be the slowest, and those of the others the fastest.
 #[test]
-fn a_lease_has_ended_when_somebody_else_leads() {
+fn lease_expires_before_new_leader_is_elected() {
     let mut held = 0;
     for seed in 0..40 {
         let cluster = Cluster::new(seed, &NODES);
@@ -158,13 +157,13 @@ fn a_lease_has_ended_when_somebody_else_leads() {
 }
 
 #[test]
-fn who_hands_over_has_no_lease_any_more() {
+fn leadership_transfer_revokes_lease() {
     let cluster = Cluster::new(3, &NODES);
     let from = cluster.leader();
     let to = *NODES.iter().find(|node| **node != from).unwrap();
     cluster.reads(from);
     assert!(cluster.reads(from), "it has one");
-    // It has all of the log but hears of nothing.
+    // The target has the whole log but receives no messages.
     cluster.sim.cut(from, to);
     let driver = cluster.driver(from);
     assert!(driver.transfer(GROUP, id(GROUP, to)));
@@ -175,10 +174,9 @@ fn who_hands_over_has_no_lease_any_more() {
     }
 }
 
-/// One has been cut off for long, and asks for votes. The other starts again: it has forgotten whom it has heard, and the leader's lease by its last answer may
-/// still hold.
+/// One follower has long been partitioned and requests votes. The other restarts and forgets its leader, while a lease based on its last response may still be valid.
 #[test]
-fn who_starts_again_does_not_vote_at_once() {
+fn restarted_replica_waits_before_voting() {
     for seed in 0..20 {
         let cluster = Cluster::new(seed, &NODES);
         let old = cluster.leader();
@@ -197,7 +195,7 @@ fn who_starts_again_does_not_vote_at_once() {
         cluster.sim.restart(young);
         cluster.boot(young);
         for _ in 0..400 {
-            // As a node does that would have a group led at once.
+            // Campaign as a node does when it needs a leader immediately.
             cluster.driver(lonely).campaign(GROUP);
             if cluster.reads_by_lease_beside_another(old, seed) {
                 break;

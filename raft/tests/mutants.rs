@@ -1,5 +1,4 @@
-//! Replication is broken on purpose by the patches in `tests/mutants`, and `tools/cluster-mutants` looks whether the simulator notices. Here it is held
-//! that each still applies: a change of what it breaks has to take it along.
+//! Checks that the patches in `tests/mutants` still apply; they must be updated with the code they change. The patches break replication on purpose, and `tools/cluster-mutants` checks that the simulator detects each.
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 #![expect(clippy::disallowed_methods, reason = "it reads the patches")]
 
@@ -18,7 +17,7 @@ fn patches() -> Vec<PathBuf> {
     listed.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_some_and(|extension| extension == "patch")).collect()
 }
 
-/// What git says to it. The sources may lie in somebody else's repository, which is none of its business: it would skip them.
+/// Runs `git apply` and returns its output. An enclosing repository is ignored, because git would otherwise skip the files.
 fn git_apply(patch: &Path, option: &str) -> Result<String, String> {
     let around = root().parent().expect("the workspace is not the root of the disk");
     let mut git = Command::new("git");
@@ -29,7 +28,7 @@ fn git_apply(patch: &Path, option: &str) -> Result<String, String> {
 }
 
 #[test]
-fn every_mutant_applies_and_says_what_it_breaks() {
+fn every_mutant_applies_and_has_a_description() {
     let all = patches();
     assert!(all.len() >= 12, "only {} mutants", all.len());
     for patch in &all {

@@ -1,4 +1,4 @@
-//! Groups of which nobody asks anything: they say nothing, and miss their leader all the same.
+//! Quiescent groups send no messages but still detect the loss of their leader.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -31,7 +31,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// All groups rest.
+    /// Starts a cluster and waits until all groups are quiescent.
     fn at_rest(seed: u64) -> Self {
         let this = Self { sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }), drivers: Rc::default() };
         NODES.iter().for_each(|node| this.boot(*node));
@@ -81,7 +81,7 @@ impl Cluster {
         *NODES.iter().max_by_key(|node| self.leads(**node).len()).unwrap()
     }
 
-    /// Every group takes a record at its leader.
+    /// Writes one record to every group.
     fn writes(&self) {
         let nodes: Vec<NodeId> = self.drivers.borrow().keys().copied().collect();
         let mut written = 0;
@@ -101,13 +101,13 @@ impl Cluster {
     }
 }
 
-/// A leader among the nodes that are up, in every group.
+/// Returns whether every group has a leader on a running node.
 fn all_led(all: &[Status]) -> bool {
     all.iter().filter(|status| status.leads).count() as u64 == GROUPS && all.iter().all(|status| status.leader.is_some())
 }
 
 #[test]
-fn groups_that_rest_say_nothing_and_wake_for_a_write() {
+fn quiescent_groups_send_nothing_and_wake_on_write() {
     let cluster = Cluster::at_rest(1);
     let before = cluster.messages();
     cluster.sim.run_for(Duration::from_secs(60)).unwrap();
@@ -118,10 +118,9 @@ fn groups_that_rest_say_nothing_and_wake_for_a_write() {
     cluster.within(Duration::from_secs(5), "they rest again", |all| all.iter().all(|status| status.quiet));
 }
 
-/// Where each of many groups is written to now and then: an entry to two followers, their answers, and word to both that it is committed and that the group
-/// rests. Nothing else: neither heartbeats nor their answers.
+/// An occasional write costs two appends, two responses, and two quiesce messages that carry the commit index. No heartbeats are exchanged.
 #[test]
-fn an_entry_that_comes_alone_costs_six_messages() {
+fn isolated_entry_costs_six_messages() {
     let cluster = Cluster::at_rest(1);
     let before = cluster.messages();
     cluster.writes();
@@ -137,9 +136,9 @@ fn an_entry_that_comes_alone_costs_six_messages() {
     assert!((6 * GROUPS..=6 * GROUPS + GROUPS / 10).contains(&messages), "{messages} messages for {GROUPS} entries");
 }
 
-/// Whoever goes on writing has followers told by the next entry; heartbeats beside it leave now and then.
+/// Under continuous writes the next append carries the commit index, and heartbeats are rare.
 #[test]
-fn a_group_that_is_written_to_all_the_time_hardly_beats() {
+fn busy_group_sends_few_heartbeats() {
     let cluster = Cluster::at_rest(10);
     let node = cluster.busiest();
     let (driver, group) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node)[0]);
@@ -164,7 +163,7 @@ fn a_group_that_is_written_to_all_the_time_hardly_beats() {
 }
 
 #[test]
-fn groups_that_rest_miss_a_leader_whose_node_is_gone() {
+fn quiescent_groups_detect_crashed_leader() {
     let cluster = Cluster::at_rest(2);
     let node = cluster.busiest();
     assert!(!cluster.leads(node).is_empty());
@@ -174,7 +173,7 @@ fn groups_that_rest_miss_a_leader_whose_node_is_gone() {
 }
 
 #[test]
-fn groups_that_rest_miss_a_leader_that_has_started_again_at_once() {
+fn quiescent_groups_detect_quickly_restarted_leader() {
     let cluster = Cluster::at_rest(3);
     let node = cluster.busiest();
     cluster.down(node);
@@ -187,7 +186,7 @@ fn groups_that_rest_miss_a_leader_that_has_started_again_at_once() {
 }
 
 #[test]
-fn groups_that_rest_miss_a_leader_whose_core_is_stuck() {
+fn quiescent_groups_detect_stalled_leader() {
     let cluster = Cluster::at_rest(4);
     let node = cluster.busiest();
     let led = cluster.leads(node);
@@ -199,9 +198,9 @@ fn groups_that_rest_miss_a_leader_whose_core_is_stuck() {
     cluster.writes();
 }
 
-/// A replica breaks, say, or is closed, on a node that lives on.
+/// The leader replica breaks or is closed while its node stays up.
 #[test]
-fn a_group_that_rests_misses_a_leader_that_takes_no_part_any_more() {
+fn quiescent_group_detects_closed_leader() {
     let cluster = Cluster::at_rest(8);
     let node = cluster.busiest();
     let (driver, group) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node)[0]);
@@ -215,9 +214,9 @@ fn a_group_that_rests_misses_a_leader_that_takes_no_part_any_more() {
     cluster.writes();
 }
 
-/// That a replica goes on a node says nothing of the others there.
+/// Closing one replica must not affect the other groups on its node.
 #[test]
-fn groups_that_rest_keep_their_leaders_where_the_replica_of_another_goes() {
+fn closing_a_replica_keeps_leaders_of_other_groups() {
     let cluster = Cluster::at_rest(12);
     let node = cluster.busiest();
     let (driver, led) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node));
@@ -235,7 +234,7 @@ fn groups_that_rest_keep_their_leaders_where_the_replica_of_another_goes() {
 }
 
 #[test]
-fn leadership_of_a_group_that_rests_is_handed_over() {
+fn quiescent_group_transfers_leadership() {
     let cluster = Cluster::at_rest(5);
     let from = cluster.busiest();
     let to = *NODES.iter().find(|node| **node != from).unwrap();
@@ -248,7 +247,7 @@ fn leadership_of_a_group_that_rests_is_handed_over() {
 }
 
 #[test]
-fn nobody_rests_for_what_was_said_in_another_life() {
+fn quiesce_message_from_old_incarnation_is_ignored() {
     let cluster = Cluster::at_rest(6);
     let leader = cluster.busiest();
     let follower = *NODES.iter().find(|node| **node != leader).unwrap();
@@ -267,9 +266,9 @@ fn nobody_rests_for_what_was_said_in_another_life() {
     assert!(says(8, 8));
 }
 
-/// What was committed may be forgotten at a start, until a leader says it again; but not what was to be kept.
+/// A restart may forget the commit index until a leader resends it, unless it was explicitly persisted.
 #[test]
-fn a_commit_that_is_kept_is_known_after_a_start() {
+fn persisted_commit_index_survives_restart() {
     let c = Cluster::at_rest(11);
     c.writes();
     c.within(Duration::from_secs(20), "all groups rest", |all| all.iter().all(|status| status.quiet));
@@ -287,7 +286,7 @@ fn a_commit_that_is_kept_is_known_after_a_start() {
         .unwrap();
     drop(driver);
     NODES.iter().for_each(|node| c.down(*node));
-    // Nobody else is there to say it.
+    // No other node is up to resend the commit index.
     c.sim.restart(node);
     c.boot(node);
     c.within(Duration::from_secs(20), "it has started", |all| all.len() as u64 == GROUPS);

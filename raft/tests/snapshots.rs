@@ -1,4 +1,4 @@
-//! Snapshots where nothing else goes wrong: how a transfer goes on, and how many go side by side. What they must hold under all faults is in `cluster`.
+//! Snapshot transfers without other faults: resumption and concurrency. `cluster` covers snapshots under faults.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -19,7 +19,7 @@ use std::{
 };
 use support::{NODES, Setup, batch, id};
 
-/// The one that was away.
+/// The node that falls behind.
 const AWAY: NodeId = NodeId(3);
 
 type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log<SimRt>, Driver<SimRt>)>>>;
@@ -80,7 +80,7 @@ impl Cluster {
         panic!("not within {how_long:?}: {what}: {stands:#?}");
     }
 
-    /// Each group takes so many batches of so many bytes while one node is away, and then all but the last go. What is left must be fetched as a snapshot.
+    /// Writes `batches` batches of `bytes` to each group while one node is down, then trims all but the last `keep`, so that the node needs a snapshot.
     fn go_on_without(&self, batches: u64, bytes: usize, keep: u64) {
         self.sim.crash(AWAY);
         self.nodes.borrow_mut().remove(&AWAY);
@@ -102,7 +102,7 @@ impl Cluster {
             };
             self.sim.block_on(node, |_| write).unwrap();
         }
-        // Followers hear what is committed.
+        // Let the followers learn the commit index.
         self.sim.run_for(Duration::from_secs(2)).unwrap();
         for (log, _) in self.nodes.borrow().values() {
             for group in self.groups() {
@@ -137,7 +137,7 @@ fn slow() -> RaftConfig {
 }
 
 #[test]
-fn a_transfer_takes_as_long_as_its_bytes_and_waits_for_a_connection() {
+fn transfer_is_rate_limited_and_resumes_after_reconnect() {
     let cluster = Cluster::new(1, 1, slow());
     cluster.go_on_without(80, 100_000, 40);
     cluster.back();
@@ -163,7 +163,7 @@ fn a_transfer_takes_as_long_as_its_bytes_and_waits_for_a_connection() {
 }
 
 #[test]
-fn a_transfer_goes_on_when_its_sender_no_longer_leads() {
+fn transfer_continues_after_leader_change() {
     let cluster = Cluster::new(2, 1, slow());
     cluster.go_on_without(80, 100_000, 40);
     cluster.back();
@@ -180,7 +180,7 @@ fn a_transfer_goes_on_when_its_sender_no_longer_leads() {
 }
 
 #[test]
-fn many_groups_take_turns() {
+fn snapshots_of_many_groups_all_complete() {
     const GROUPS: u64 = 150;
     let cluster = Cluster::new(3, GROUPS, RaftConfig::default());
     cluster.go_on_without(6, 2_000, 2);

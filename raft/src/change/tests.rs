@@ -7,7 +7,7 @@ fn entry(kind: EntryType, data: Vec<u8>) -> Entry {
 }
 
 #[test]
-fn changes_come_back_with_where_the_new_ones_live() {
+fn changes_round_trip_with_nodes_of_new_replicas() {
     let changes = [Change::AddLearner(7, NodeId(70)), Change::AddVoter(8, NodeId(80)), Change::Remove(9)];
     let sent = message(&changes);
     let bytes = sent.write_to_bytes().expect("a message without required fields");
@@ -19,13 +19,13 @@ fn changes_come_back_with_where_the_new_ones_live() {
 }
 
 #[test]
-fn an_empty_one_leaves_a_joint_configuration() {
+fn empty_change_leaves_joint_configuration() {
     let (read, nodes) = decode(&entry(EntryType::EntryConfChangeV2, Vec::new())).expect("nothing at all");
     assert!(read.leave_joint() && nodes.is_empty());
 }
 
 #[test]
-fn one_of_the_old_kind_is_one_of_the_new() {
+fn v1_change_decodes_as_v2() {
     let mut old = ConfChange { node_id: 7, ..ConfChange::default() };
     old.set_change_type(ConfChangeType::RemoveNode);
     let (read, _) = decode(&entry(EntryType::EntryConfChange, old.write_to_bytes().expect("a message"))).expect("what we encoded");
@@ -33,7 +33,7 @@ fn one_of_the_old_kind_is_one_of_the_new() {
 }
 
 #[test]
-fn what_is_cut_is_refused() {
+fn truncated_change_is_rejected() {
     let mut sent = message(&[Change::AddVoter(8, NodeId(80))]);
     sent.context.truncate(15);
     let bytes = sent.write_to_bytes().expect("a message");

@@ -1,13 +1,8 @@
-//! What leaders need not say: that an entry is committed, at once, and that they live, to whom they have just sent entries.
+//! Reduces leader traffic by deferring commit notifications and suppressing redundant heartbeats.
 //!
-//! Whoever writes waits for the leader to know that an entry is committed, not for the followers. Telling each of them at once, as Raft's library would, costs
-//! a message to each and an answer of each for every entry that comes alone: as much as the entry itself, on the CPUs that the next entry waits for. So
-//! followers hear of it with whatever is said to them next. Where nothing is, they hear a moment later that the group rests (`driver/rest.rs`): that
-//! says it too, needs no answer, and spares the group's heartbeats until its next entry. Where something is under way, or one of them lags, they are sent
-//! heartbeats. Groups of the system do not wait: nodes follow what is committed there.
+//! A producer waits only until the leader knows that an entry is committed. Notifying followers immediately, the `raft` crate's default, adds a request and a response per follower for every isolated entry. That costs as much CPU as the entry itself and delays the next one. So the commit index is piggybacked on the next message. If there is none, the group quiesces shortly afterwards (`driver/quiesce.rs`): that message carries the commit index, needs no response, and stops heartbeats until the next entry. If work is in flight or a follower lags, heartbeats are sent instead. System groups notify immediately, because nodes apply their committed entries.
 //!
-//! A follower that is sent entries hears that its leader lives, and its answer says that it lives. A heartbeat beside them says nothing new. One in so many
-//! leaves all the same, since it is by them that Raft's library finds out what was lost on the way.
+//! An append and its response already prove that both sides are alive, so a heartbeat is redundant. An occasional one is still sent, because the `raft` crate uses heartbeats to detect lost messages.
 
 use super::Driver;
 use crate::replica::Replica;
@@ -15,32 +10,32 @@ use millpond_runtime::{GroupId, Index, Rt};
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeSet;
 
-/// Of so many heartbeats in a row to a follower that was sent entries meanwhile the last one leaves.
+/// Maximum number of consecutive heartbeats suppressed for a follower that is receiving entries.
 const SPARED_MAX: u32 = 2;
 
-/// Whom a leader has sent entries since its last heartbeat.
+/// Tracks the followers that were sent entries since the last heartbeat.
 #[derive(Default)]
 pub(crate) struct Spared {
     sent: BTreeSet<u64>,
     in_a_row: u32,
 }
 
-/// What followers of a group may not have heard.
+/// A commit index that followers may not know yet.
 #[derive(Clone, Copy)]
 pub(super) struct Untold {
     /// Entries up to this one are committed.
     upto: Index,
-    /// They were to be told once before.
+    /// Whether the announcement was already deferred once.
     again: bool,
 }
 
 impl<R: Rt> Driver<R> {
-    /// Whether followers of a group hear at once of what is committed.
+    /// Returns whether the group broadcasts its commit index immediately.
     pub(super) fn is_prompt(&self, group: GroupId) -> bool {
         group.0 < self.0.config.prompt_below
     }
 
-    /// More of a group is committed; followers may have to be told if it is led here.
+    /// Schedules an announcement of the new commit index if this replica is the leader.
     pub(super) fn note_commit(&self, replica: &Replica<R>) {
         if replica.is_leader() && !self.is_prompt(replica.group) && !replica.is_alone() {
             let mut untold = self.0.untold.borrow_mut();
@@ -51,7 +46,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Tells followers of what nothing has told them, until the driver stops.
+    /// Announces commit indexes that no other message has carried, until the driver stops.
     pub(super) async fn tell_commits(&self) {
         while !self.is_stopping() {
             if self.0.untold.borrow().is_empty() {
@@ -69,8 +64,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Has a group rest, which says it, or says it by heartbeats. False where that is to wait for once, since a follower may have what is committed a moment
-    /// later than the others.
+    /// Announces a commit index by quiescing the group, or else by heartbeats. Returns false to defer this once, because one follower may acknowledge slightly later than the others.
     fn tell_commit(&self, replica: &mut Replica<R>, of: Untold) -> bool {
         if !replica.is_leader() || self.rest_now(replica) {
             return true;
@@ -84,13 +78,13 @@ impl<R: Rt> Driver<R> {
 }
 
 impl<R: Rt> Replica<R> {
-    /// Whether a follower that has the entry is not known to have heard that it is committed.
+    /// Returns whether a follower has the entry but may not know that it is committed.
     fn has_untold(&self, index: Index) -> bool {
         let raft = &self.raw.raft;
         raft.prs().iter().any(|(id, progress)| *id != raft.id && progress.committed_index < index.0.min(progress.matched))
     }
 
-    /// Takes out heartbeats that say nothing new. Those that ask something, for whoever reads, always leave.
+    /// Removes redundant heartbeats. Heartbeats that carry a read index request are always sent.
     pub(crate) fn spare(&mut self, messages: &mut Vec<Message>) {
         let beats = messages.iter().any(|m| m.get_msg_type() == MessageType::MsgHeartbeat);
         if beats {

@@ -1,11 +1,8 @@
-//! Damage that shows while a node runs: a replica whose log cannot be read any more leads nobody, since it could not bring up those that lack something.
+//! Handles corruption found at run time. A replica with an unreadable log must not lead, because it could not catch up its followers.
 //!
-//! What is doubtful is looked at block by block, beside all else. If it is damaged the replica takes no part any more: the others elect a
-//! leader whose log is good, and bring up those that lag. Its promises are not forgotten, they are only kept by nobody.
+//! A suspect log is verified block by block in the background. If it is corrupt, the replica stops participating. The others elect a leader with an intact log, which catches up lagging replicas. The retired replica never contradicts its votes and acknowledgements; it is only unavailable.
 //!
-//! It is made anew as another replica, one with a new id, since an empty log has forgotten what it promised. What is left of the old one stays until the
-//! others *call* the new one: a message to it says that a majority, which does without the old one, has made it a member. Before that, what is left
-//! could be all that there is.
+//! The replica is rebuilt under a new id, because an empty log has forgotten those votes and acknowledgements. The old data stays until a peer *addresses* the new replica, which proves that a majority without the old replica has made it a member. Until then, the old data could be the only copy.
 
 use super::Driver;
 use crate::members::{Membership, RaftId};
@@ -13,32 +10,31 @@ use millpond_log::LogError;
 use millpond_runtime::{GroupId, Rt, Share};
 use raft::eraftpb::Message;
 
-/// Replicas that are remembered as called, of one group.
+/// Maximum number of addressed replica ids remembered per group.
 const CALLED_MAX: usize = 16;
 
 impl<R: Rt> Driver<R> {
-    /// Has a replica take no part any more: another one is to have its place.
+    /// Takes a replica offline so that a new one can replace it.
     pub fn retire(&self, group: GroupId, why: String) {
         self.0.broken.borrow_mut().entry(group).or_insert(why);
-        // It is taken out when it is touched.
+        // `with` removes a broken replica.
         self.with(group, |_| ());
     }
 
-    /// Which replica the log has of a group, whether it takes part or not.
+    /// Returns the id of the replica stored in the log, whether or not it is running.
     #[must_use]
     pub fn kept(&self, group: GroupId) -> Option<RaftId> {
         let found = self.0.log.replica(group)?;
         Membership::decode(&found.members.bytes).ok().map(|members| members.me)
     }
 
-    /// Whether others have spoken to this replica of a group, while the one that the log has takes no part: they have taken it for a member without that one's
-    /// help, which may go.
+    /// Returns whether a peer has sent a message to replica `id` while the stored replica is broken. If so, the group added `id` without the broken replica, which may now be deleted.
     #[must_use]
     pub fn is_called(&self, group: GroupId, id: RaftId) -> bool {
         self.0.called.borrow().get(&group).is_some_and(|called| called.contains(&id))
     }
 
-    /// Somebody speaks to a replica of a group that takes no part here.
+    /// Records the recipient of a message if the group's local replica is broken.
     pub(super) fn note_call(&self, group: GroupId, message: &Message) {
         if self.0.broken.borrow().contains_key(&group) {
             let mut called = self.0.called.borrow_mut();
@@ -49,7 +45,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Takes out replicas that the log has found to be damaged, and looks at those of which a read has failed.
+    /// Retires replicas that the log found corrupt, and verifies those with a failed read.
     pub(super) fn heed_damage(&self) {
         for (group, what) in self.0.log.take_damaged() {
             self.retire(group, what);
@@ -59,14 +55,14 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Something of a group could not be read: if that may be damage, it is looked for.
+    /// Starts a verification if a read error indicates corruption.
     pub(super) fn doubt(&self, group: GroupId, error: &LogError) {
         if error.is_damage() {
             self.look_for_damage(group);
         }
     }
 
-    /// Looks whether all segments of a group are as they were written, unless that is under way.
+    /// Verifies all segments of a group in the background, unless that is already in progress.
     pub(super) fn look_for_damage(&self, group: GroupId) {
         if self.broken(group).is_some() || !self.0.doubted.borrow_mut().insert(group) {
             return;

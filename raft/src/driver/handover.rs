@@ -1,19 +1,17 @@
-//! Leadership that is handed over, so that nobody has to miss a leader first.
+//! Leadership transfer, which changes the leader without an election timeout.
 //!
-//! It is handed to a replica that has all of the log but what is on its way, so that what comes meanwhile waits for a moment only: what was proposed before is
-//! in the log of the new leader, which commits it, and this replica sees that as a follower and says so to those who wait. Whoever has more to propose is to wait
-//! while [`Driver::hands_over`]; then it is known who leads.
+//! The target must have the whole log except for in-flight entries, so new proposals wait only briefly. The new leader has all earlier proposals and commits them; this replica observes that as a follower and notifies the waiters. Callers should hold new proposals while [`Driver::is_transferring`] is true; afterwards the leader is known.
 
 use super::Driver;
 use crate::{members::RaftId, replica::Replica};
 use millpond_runtime::{GroupId, Rt};
 use raft::ProgressState;
 
-/// A replica to which all but so many entries are on their way may be handed the leadership.
+/// Limit on the entries not yet sent to the target of a leadership transfer.
 const UNSENT_MAX: u64 = 64;
 
 impl<R: Rt> Driver<R> {
-    /// Has the leader hand over to another replica, if it leads and the other has nearly all of the log, or will soon. Whether that is under way now.
+    /// Starts a leadership transfer if this replica is the leader and `to` is nearly caught up. Returns whether the transfer started.
     pub fn transfer(&self, group: GroupId, to: RaftId) -> bool {
         let begun = self.with(group, |replica| {
             if replica.handing.is_some() || !replica.may_hand_to(to) {
@@ -28,14 +26,14 @@ impl<R: Rt> Driver<R> {
         begun.unwrap_or(false)
     }
 
-    /// Whether a replica hands over leadership just now: it takes no proposals, and soon knows who does.
+    /// Returns whether a leadership transfer is in progress. The replica rejects proposals during this short time.
     #[must_use]
     pub fn hands_over(&self, group: GroupId) -> bool {
         let replicas = self.0.replicas.borrow();
         replicas.get(&group).is_some_and(|r| r.handing.is_some() && (r.is_leader() || r.leader().is_none()))
     }
 
-    /// A tick has passed: a leadership that was handed over to nobody is not waited for any longer.
+    /// Times out a stalled leadership transfer. Called on every tick.
     pub(super) fn expire_handover(&self, replica: &mut Replica<R>) {
         let Some(ticks) = replica.handing else { return };
         replica.handing = Some(ticks + 1).filter(|ticks| *ticks <= 2 * self.0.config.election_ticks);
@@ -55,7 +53,7 @@ impl<R: Rt> Replica<R> {
         self.is_leader() && raft.prs().get(to).is_some_and(near)
     }
 
-    /// Raft has done what it was asked: whether the leadership still is being handed over.
+    /// Clears the transfer state once the transfer has ended. Called after processing `Ready`.
     pub(crate) fn note_handover(&mut self) {
         let over =
             if self.is_leader() { self.raw.raft.lead_transferee.is_none() } else { self.leader().is_some() && self.waiters.is_empty() };

@@ -1,4 +1,4 @@
-//! What other nodes say: checked before Raft hears of it, since Raft trusts its peers and panics where they say what cannot be.
+//! Validates peer messages before passing them to the `raft` crate, which trusts its peers and panics on inconsistent input.
 
 use super::Driver;
 use crate::{
@@ -14,7 +14,7 @@ use raft::{
 };
 
 impl<R: Rt> Driver<R> {
-    /// Takes a frame that the node `from` has sent.
+    /// Processes a frame from node `from`.
     pub fn receive(&self, from: NodeId, frame: &Bytes) -> Result<(), WireError> {
         let Frame { life, envelopes } = wire::decode(frame)?;
         self.hear_of(from, life);
@@ -34,7 +34,7 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Messages to a node did not arrive.
+    /// Reports that messages to a node were not delivered.
     pub(crate) fn unreachable(&self, node: NodeId) {
         self.miss_offers(node);
         for group in self.groups(|replica| !replica.quiet && replica.is_leader()) {
@@ -47,10 +47,10 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Passes a message on to Raft, unless Raft could not bear it.
+    /// Passes a message to Raft if Raft can handle it safely.
     fn step(&self, replica: &mut Replica<R>, (from, life): (NodeId, u64), mut message: Message) {
         if message.to != replica.members.me {
-            // To an earlier incarnation.
+            // Addressed to an earlier incarnation of this replica.
             return;
         }
         replica.hear(message.from, from);
@@ -65,11 +65,11 @@ impl<R: Rt> Driver<R> {
             if replica.rest_with(&message, life) {
                 return;
             }
-            // What it lacks it gets by answering.
+            // Treat it as a heartbeat: the response makes the leader send any missing entries.
             message.set_msg_type(MessageType::MsgHeartbeat);
             message.index = 0;
         }
-        // One that does not know that it was removed asks for votes again and again.
+        // Only members wake the group: a replica unaware of its removal keeps requesting votes.
         if replica.members.nodes.contains_key(&message.from) {
             match message.get_msg_type() {
                 MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => replica.quiet = false,
@@ -89,12 +89,13 @@ impl<R: Rt> Driver<R> {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return self.offered(replica, from, message);
         }
-        // What Raft refuses has no effect.
+        // A message that Raft rejects has no effect.
         let _ = replica.ask(|raw| raw.step(message));
     }
 
-    /// How many of a message's entries the log can take, from the first one on. Those that are there already show how far the log is the leader's, and so what
-    /// of it is committed and makes room; those without records need next to none; and one that takes the place of another brings its own.
+    /// Returns how many leading entries of a message the log has capacity for.
+    ///
+    /// Three kinds always fit. Entries already present confirm the match with the leader, which advances the commit index and frees capacity. Entries without records are tiny. An entry that overwrites another reuses its space.
     fn finds_room(&self, replica: &Replica<R>, entries: &[Entry]) -> usize {
         let (log, raft_log) = (&self.0.log, &replica.raw.raft.raft_log);
         let all_but_last = entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
@@ -116,7 +117,7 @@ impl<R: Rt> Driver<R> {
     }
 }
 
-/// Whether the batches of entries are whole: what a peer says is checked before it is kept.
+/// Validates the record batches in a peer's message before they are stored.
 fn check_batches(message: &Message) -> Result<(), WireError> {
     if message.get_msg_type() != MessageType::MsgAppend {
         return Ok(());
@@ -127,7 +128,7 @@ fn check_batches(message: &Message) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Why a replica with this state cannot be told this: it has lost what it once had, or has what others do not.
+/// Describes how the message contradicts the local log, if the replica has lost entries or diverged.
 fn impossible<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> {
     let raft = &replica.raw.raft;
     if message.term < raft.term {

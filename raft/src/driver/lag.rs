@@ -1,42 +1,43 @@
-//! Entries for replicas that lag, or are new: read from segments, or from memory where they lack more than a piece, and sent no faster than those who write can
-//! bear ([`crate::pace`]), but for those that would never get there so ([`Progress`]), and for the last piece.
+//! Catch-up of lagging or new replicas.
+//!
+//! Entries are read from segments, or from memory if more than one chunk is missing. They are throttled to protect write latency ([`crate::throttle`]). The last chunk is exempt, as are followers that would never catch up at the throttled rate ([`Progress`]).
 
 use super::Driver;
 use crate::{replica::Replica, storage::Wanted};
 use millpond_runtime::{GroupId, Index, Nanos, Rt};
 use std::{collections::VecDeque, time::Duration};
 
-/// Entries that are read at a time for a replica that lags, in bytes: others on the same link wait no longer for it.
+/// Maximum bytes per catch-up read, which bounds the delay for other traffic on the link.
 pub(crate) const LAG_BYTES_MAX: usize = 256 << 10;
 
-/// Followers of one group that lag at once, and of which it is known whether they gain.
+/// Maximum number of lagging followers tracked per group.
 const FOLLOWERS_MAX: usize = 8;
 
-/// For so long is looked what one is sent, and what is written meanwhile.
+/// Window over which the send rate is compared with the write rate.
 const LOOKED_AT: Nanos = 1_000_000_000;
 
-/// Which of those that lag come nearer to the end of the log, if they are held back. One that is sent less than is written meanwhile would never get there.
+/// Tracks whether lagging followers gain on the log end while throttled. A follower that is sent less than is written never catches up.
 #[derive(Debug, Default)]
 pub(crate) struct Progress(VecDeque<Sent>);
 
-/// What one was sent lately.
+/// Recent catch-up traffic to one follower.
 #[derive(Debug)]
 struct Sent {
-    /// The entry behind that.
+    /// The next entry to send.
     next: Index,
-    /// From when on.
+    /// Start of the current window.
     since: Nanos,
     bytes: u64,
-    /// Bytes that had been written until then.
+    /// Total bytes written at the start of the window.
     written: u64,
-    /// What it was sent in a thousand seconds while it was held back, if that was too little: since then it is not.
+    /// The throttled rate in bytes per 1,000 seconds, if it was too low. The follower is unthrottled while this is set.
     too_little: Option<u64>,
 }
 
 impl Progress {
-    /// So many entries and bytes from `low` on are to be sent now, and `written` bytes have been written so far. Whether that follower gains if it is held back: in the last
-    /// second in which it was, less than three quarters as much was written as it was sent, or less is now than that; true for one that is new here. In bytes, since entries of
-    /// one time may be a hundred times as long as those of another.
+    /// Records a chunk starting at `low` and returns whether its follower gains on the log end while throttled.
+    ///
+    /// `written` is the total of bytes written so far. The follower gains if the write rate is below three quarters of the send rate in its last throttled window. A new follower is assumed to gain. Rates are in bytes, because entry sizes can vary a hundredfold over time.
     pub(crate) fn gains(&mut self, now: Nanos, (low, entries): (Index, u64), bytes: u64, written: u64) -> bool {
         let before = self.0.iter().position(|sent| sent.next == low).and_then(|at| self.0.remove(at));
         let mut sent = before.unwrap_or(Sent { next: low, since: now, bytes: 0, written, too_little: None });
@@ -59,7 +60,7 @@ impl Progress {
 }
 
 impl<R: Rt> Driver<R> {
-    /// Reads what a follower lacks, and has Raft send it.
+    /// Reads the entries a follower is missing and passes them to Raft for sending.
     pub(super) async fn fetch(&self, group: GroupId, wanted: Wanted) {
         let Wanted { low, bytes_max, context } = wanted;
         let read = self.0.log.read_entries(group, low, bytes_max.min(LAG_BYTES_MAX)).await;
@@ -69,7 +70,7 @@ impl<R: Rt> Driver<R> {
             let now = self.0.rt.mono();
             let piece = (low, entries.len() as u64);
             let gains = self.with(group, |replica| replica.raw.store().gains(now, piece, bytes as u64, replica.put_bytes)).unwrap_or(true);
-            // With the last piece it has all there is, and may be about to vote, or vote already: whoever writes may wait for it.
+            // The last chunk is not throttled: the follower is or may soon be a voter, so writes may wait for it.
             let is_last = low.0 + entries.len() as u64 > last.0;
             if gains && !is_last {
                 self.wait_lag_turn(bytes).await;
@@ -85,7 +86,7 @@ impl<R: Rt> Driver<R> {
                     replica.raw.store().fetched(low, entries);
                     replica.ask(|raw| raw.on_entries_fetched(context));
                 }
-                // The follower asks again by being behind.
+                // Raft retries the read as long as the follower lags.
                 Err(error) => {
                     let term = replica.term().0;
                     tracing::warn!(group = group.0, term, entry = low.0, %error, "what a follower lacks cannot be read");
@@ -95,7 +96,7 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    /// Waits until so many bytes may leave: in the order of asking, and at the rates of the time in which they wait. What does not wait is no debt of those that do.
+    /// Waits until `bytes` may be sent, in FIFO order and following rate changes. Unthrottled traffic does not count against the limit.
     async fn wait_lag_turn(&self, bytes: usize) {
         let _first = self.0.lag_order.lock().await;
         loop {
@@ -108,7 +109,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Tells those whose entry is applied what has become of it.
+    /// Completes the proposals whose entries are applied.
     pub(super) fn tell_applied(&self, replica: &mut Replica<R>) {
         let (log, group) = (&self.0.log, replica.group);
         let mut pace = self.0.pace.borrow_mut();

@@ -1,50 +1,47 @@
-//! Reads that ask nobody: for a while after a majority has answered the leader, no other replica can lead, and what is committed here is all that was acknowledged, or that
-//! followers have told of.
+//! Leader leases: linearizable reads without a quorum round trip.
 //!
-//! Whoever has heard from a leader gives no vote to anybody else until it has missed it for [`RaftConfig::election_ticks`](super::RaftConfig), and any new leader needs
-//! the vote of one of those who have answered (Ongaro's thesis, 6.4.1). A read that a majority has answered for was sent to all of them after it began; so from its
-//! beginning on, for the time of all those ticks but one (it may have come just before a tick), less what clocks run apart by, its leader need not ask again. This
-//! rests on clocks, and is off unless it was asked for.
+//! For some time after a majority has responded to the leader, no other replica can be elected. The leader's commit index then covers everything that was acknowledged or served by followers.
 //!
-//! What else could have somebody vote earlier, and what is done about it:
-//! - A replica that starts again has forgotten whom it heard. It neither votes nor asks for votes until it has been there for as long as a leader may be missed.
-//! - Leadership is handed over: the others are to vote at once. Its leader has no lease from then on, in this term.
-//! - Members change: the answers of those before are worth nothing.
-//! - Where the leader's node refuses connections, it is taken for dead before its time ([`Driver::nobody_there`]): not where leases are kept, so that a leader that has
-//!   died is missed for longer.
-//! - A node of the group does not know of all this: then there are no leases. Nodes say in the lowest bit of their life whether they do.
+//! A replica grants no vote within [`RaftConfig::election_ticks`](super::RaftConfig) of a leader's message, and a new leader needs a vote from that majority (Ongaro's thesis, 6.4.1). The heartbeats that confirm a read are sent after the read starts. So the lease runs from the start of the read for the election timeout, minus one tick (a message may arrive just before a tick), minus clock drift. Leases depend on clocks and are off by default.
+//!
+//! Cases that could cause an earlier vote:
+//! - A restarted replica has forgotten its leader. It neither votes nor campaigns for one election timeout.
+//! - A leadership transfer triggers an immediate vote. The leader has no lease for the rest of the term.
+//! - A membership change invalidates responses from the previous members.
+//! - A refused connection to the leader's node shortens the election timeout ([`Driver::on_connection_refused`]). This is disabled with leases, so failover takes longer.
+//! - If any node of the group has leases disabled, no lease is granted. Nodes advertise support in the lowest bit of their incarnation.
 
 use super::Driver;
 use crate::replica::Replica;
 use millpond_runtime::{GroupId, Index, Nanos, NodeId, Rt, Term};
 use raft::eraftpb::{Message, MessageType};
 
-/// The bit of a life that says that a node keeps to leases.
+/// Incarnation bit that advertises that a node honours leases.
 const KEEPS: u64 = 1;
 
-/// What a leader knows of its lease.
+/// Lease state of a leader.
 #[derive(Default)]
 pub(crate) struct Lease {
-    /// The term in which it holds, and when it ends.
+    /// Term and expiry time of the lease.
     until: Option<(Term, Nanos)>,
-    /// Answers to what was asked before that count for nothing.
+    /// Reads started before this time do not renew the lease.
     since: Nanos,
-    /// In this term there is none any more.
+    /// Term in which the lease was revoked.
     never_in: Term,
 }
 
 impl Lease {
-    /// Members have changed.
+    /// Resets the lease after a membership change.
     pub(crate) fn begin_anew(&mut self, now: Nanos) {
         (self.until, self.since) = (None, now);
     }
 
-    /// Somebody else is asked to lead after this term.
+    /// Revokes the lease for the rest of `term`, for a leadership transfer.
     pub(crate) fn end(&mut self, term: Term) {
         (self.until, self.never_in) = (None, term);
     }
 
-    /// A majority has answered what was asked at `began`, in this term: it holds for so long from then on.
+    /// Extends the lease to `began + ns` after a majority confirmed a read started at `began` in `term`.
     fn renew(&mut self, term: Term, began: Nanos, ns: u64) {
         if term == self.never_in || began < self.since {
             return;
@@ -59,22 +56,24 @@ impl Lease {
 }
 
 impl<R: Rt> Driver<R> {
-    /// A number for a life of this node: see [`crate::wire::Frame::life`].
+    /// Generates an incarnation number; see [`crate::wire::Frame::incarnation`].
     pub(super) fn new_life(rt: &R, keeps: bool) -> u64 {
         rt.rand() & !KEEPS | u64::from(keeps)
     }
 
-    /// Whether this node keeps to leases of leaders, here and elsewhere.
+    /// Returns whether this node honours the leases of local and remote leaders.
     pub(super) fn keeps_leases(&self) -> bool {
         self.0.config.lease_drift_percent.is_some()
     }
 
-    /// For so long a leader is not missed: from when a replica begins, and from when it hears from one, but for the tick under way.
+    /// Returns the minimum election timeout. It runs from a replica's start or the last leader message, including the tick in progress.
     fn missed_after_ns(&self) -> u64 {
         self.0.config.tick.as_nanos() as u64 * self.0.config.election_ticks as u64
     }
 
-    /// Up to where a replica may be read without asking anybody, once it has applied so much: followers may have, as a leader commits what its own disk does not have yet.
+    /// Returns the read index if the lease is valid.
+    ///
+    /// The reader must wait until this index is applied: followers may be ahead, because a leader can commit entries that its own disk has not synced.
     pub(super) fn leased(&self, group: GroupId) -> Option<Index> {
         let replicas = self.0.replicas.borrow();
         let replica = replicas.get(&group)?;
@@ -85,7 +84,7 @@ impl<R: Rt> Driver<R> {
         may.then(|| Index(replica.raw.raft.raft_log.committed))
     }
 
-    /// A majority has answered for a read that began then.
+    /// Renews the lease after a majority confirmed a read started at `began`.
     pub(super) fn renew_lease(&self, replica: &mut Replica<R>, began: Nanos) {
         let Some(drift) = self.0.config.lease_drift_percent else { return };
         let me = replica.members.me;
@@ -97,13 +96,13 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Whether a replica is too young to vote for somebody: it may have heard from a leader before it began, and leases of that may hold.
+    /// Returns whether a vote request must be ignored because a lease granted before the replica restarted may still be valid.
     pub(super) fn is_too_young(&self, replica: &Replica<R>, message: &Message, life: u64) -> bool {
         let asks = matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         asks && (self.keeps_leases() || life & KEEPS == KEEPS) && self.is_young(replica)
     }
 
-    /// Whether a replica that was there before has begun just now.
+    /// Returns whether the replica restarted less than an election timeout ago.
     pub(super) fn is_young(&self, replica: &Replica<R>) -> bool {
         replica.begun.is_some_and(|begun| self.0.rt.mono() < begun + self.missed_after_ns())
     }
@@ -118,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_holds_from_when_was_asked_and_in_its_term() {
+    fn lease_runs_from_read_start_within_its_term() {
         let mut lease = Lease::default();
         assert!(!lease.holds(Term(3), 0));
         lease.renew(Term(3), 1_000, 300);

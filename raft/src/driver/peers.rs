@@ -1,36 +1,36 @@
-//! Which nodes are heard from. Groups that rest rely on it: while the node of their leader lives, and is in the same life, their leader does.
+//! Node liveness. A quiescent group assumes its leader is alive while the leader's node is alive with the same incarnation.
 
 use super::{Driver, Replicas};
 use millpond_runtime::{NodeId, Rt};
 use std::collections::BTreeMap;
 
-/// After the end of its leader's node the first replica asks for votes so many ticks later: the others should have noticed by then.
+/// Ticks from the death of the leader's node until the first replica campaigns, so that the others can notice too.
 const HURRY_TICKS: usize = 2;
-/// And each further one so many ticks after the one before it.
+/// Ticks between the campaigns of successive replicas.
 const TURN_TICKS: usize = 4;
 
-/// What is known of another node.
+/// Liveness state of a peer node.
 struct Peer {
     life: u64,
-    /// When it was heard from last, in ticks.
+    /// Tick at which the last frame arrived.
     heard: u64,
     silent: bool,
 }
 
-/// How it stands with another node.
+/// Status of a peer node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Whether it was heard from lately.
+    /// Whether a frame arrived from the node recently.
     pub heard: bool,
     /// Whether there is a connection to it.
     pub connected: bool,
-    /// Messages that wait to be sent to it.
+    /// Messages in the node's send queue.
     pub waiting_messages: u64,
-    /// Their bytes.
+    /// Bytes in the node's send queue.
     pub waiting_bytes: u64,
 }
 
-/// See the module.
+/// Failure detector for peer nodes.
 pub(super) struct Peers {
     silent_ticks: u64,
     ticks: u64,
@@ -38,27 +38,27 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// A node that is not heard from for more than so many ticks is silent.
+    /// Creates a detector that marks a node silent after more than `silent_ticks` without a frame.
     pub(super) fn new(silent_ticks: u64) -> Self {
         Self { silent_ticks, ticks: 0, known: BTreeMap::new() }
     }
 
-    /// A frame has come. What was known of the node before.
+    /// Records a frame from a node and returns the node's previous state.
     fn hear(&mut self, node: NodeId, life: u64) -> Option<Peer> {
         self.known.insert(node, Peer { life, heard: self.ticks, silent: false })
     }
 
-    /// The last life that a node was heard from in.
+    /// Returns a node's last known incarnation.
     pub(super) fn life_of(&self, node: NodeId) -> Option<u64> {
         self.known.get(&node).map(|peer| peer.life)
     }
 
-    /// A node has ended. Whether that is new.
+    /// Marks a node as down and returns whether it was considered alive.
     fn end(&mut self, node: NodeId) -> bool {
         self.known.get_mut(&node).is_some_and(|peer| !std::mem::replace(&mut peer.silent, true))
     }
 
-    /// A tick has passed. The nodes that are silent from here on.
+    /// Advances by one tick and returns the nodes that just became silent.
     fn tick(&mut self) -> Vec<NodeId> {
         self.ticks += 1;
         let mut silent = Vec::new();
@@ -73,18 +73,18 @@ impl Peers {
 }
 
 impl<R: Rt> Driver<R> {
-    /// Which life this is.
+    /// Returns the current incarnation.
     pub(crate) fn life(&self) -> u64 {
         self.0.life.get()
     }
 
-    /// Whether a node was heard from lately.
+    /// Returns whether a frame arrived from the node recently.
     #[must_use]
     pub fn hears(&self, node: NodeId) -> bool {
         self.0.peers.borrow().known.get(&node).is_some_and(|peer| !peer.silent)
     }
 
-    /// How it stands with another node.
+    /// Returns the status of a peer node.
     #[must_use]
     pub fn peer(&self, node: NodeId) -> PeerStatus {
         let queues = self.0.queues.borrow();
@@ -98,14 +98,13 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// A leader here no longer does what others count on while they rest: they are to look for themselves. The other leaders, which are not among `replicas` any
-    /// more if they are gone, say at once that they are there, before anybody misses them.
+    /// Starts a new incarnation after a local leader was removed, which wakes quiescent followers on other nodes. The remaining leaders in `replicas` wake too and send heartbeats before their followers time out.
     pub(super) fn begin_life(&self, replicas: &mut Replicas<R>) {
         self.0.life.set(Self::new_life(&self.0.rt, self.keeps_leases()));
         replicas.values_mut().filter(|replica| replica.is_leader()).for_each(|replica| replica.wake());
     }
 
-    /// A node has sent something.
+    /// Updates a node's liveness when a frame arrives.
     pub(super) fn hear_of(&self, node: NodeId, life: u64) {
         let before = self.0.peers.borrow_mut().hear(node, life);
         if before.as_ref().is_none_or(|before| before.silent) {
@@ -116,7 +115,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// A tick has passed.
+    /// Detects peers that went silent. Called on every tick.
     pub(super) fn miss_peers(&self) {
         let silent = self.0.peers.borrow_mut().tick();
         for node in silent {
@@ -125,8 +124,9 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Nobody listens where a node was: its process has ended. Those who follow a leader there need not wait as long as for one that is only silent: from
-    /// now on they vote for others, and ask for votes themselves one after the other, so that nobody is in another's way.
+    /// Handles a refused connection, which means that the node's process has exited.
+    ///
+    /// Followers of its leaders skip the election timeout: they grant votes immediately and campaign one after another to avoid split votes.
     pub(crate) fn nobody_there(&self, node: NodeId) {
         if !self.0.peers.borrow_mut().end(node) {
             return;
@@ -134,7 +134,7 @@ impl<R: Rt> Driver<R> {
         tracing::warn!(node = node.0, "a node has ended");
         self.wake_followers_of(node);
         if self.keeps_leases() {
-            // Whoever has heard from a leader is not to vote before its time, whatever there is to be seen of it.
+            // With leases, followers must wait out the election timeout even if the leader seems dead.
             return;
         }
         for replica in self.0.replicas.borrow_mut().values_mut() {
@@ -145,7 +145,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Has those that rest, and whose leader is on that node, look whether it leads.
+    /// Wakes the quiescent replicas whose leader is on `node`.
     fn wake_followers_of(&self, node: NodeId) {
         let mut woken = 0;
         for replica in self.0.replicas.borrow_mut().values_mut() {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_silent_once_until_it_is_heard_again() {
+    fn silent_node_is_reported_once_until_its_next_frame() {
         let mut peers = Peers::new(2);
         let hear = |peers: &mut Peers, life| peers.hear(NodeId(1), life).map(|before| (before.life, before.silent));
         assert_eq!(hear(&mut peers, 7), None, "it was not known");

@@ -1,6 +1,6 @@
-//! Reads that see everything that was acknowledged before they began, at the leader or at a follower (Ongaro's thesis, 6.4): the leader notes
-//! how far the log is committed, makes sure by a round of heartbeats that it still leads, and whoever reads waits until it has applied as much. With leases
-//! (`driver/leases.rs`) that round serves the leader's reads for a while; what is committed by then has to be applied all the same.
+//! Linearizable reads on leaders and followers (read index; Ongaro's thesis, 6.4).
+//!
+//! The leader records its commit index and confirms its leadership with a round of heartbeats. The reader waits until that index is applied. With leases (`driver/leases.rs`) one round covers the leader's reads for a while, but they still wait until the commit index is applied.
 
 use super::Driver;
 use crate::replica::Replica;
@@ -8,18 +8,18 @@ use millpond_runtime::{GroupId, Index, Nanos, Rt};
 use raft::ReadState;
 use tokio::sync::oneshot;
 
-/// A read that cannot be made now.
+/// Reason a linearizable read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The group does not live here, or has to be repaired.
+    /// The group has no local replica, or the replica needs repair.
     #[error("group {0} is not served here")]
     Unknown(GroupId),
-    /// There is no leader, or it has changed, or it could not make sure that it leads: to be tried again.
+    /// There is no leader, the leader changed, or it could not confirm its leadership. Retryable.
     #[error("no leader has answered for the moment")]
     Again,
 }
 
-/// One that waits.
+/// A pending linearizable read.
 pub(crate) struct Read {
     number: u64,
     began: Nanos,
@@ -28,14 +28,14 @@ pub(crate) struct Read {
     tell: oneshot::Sender<Result<Index, ReadError>>,
 }
 
-/// Where a read is told.
+/// Receiver of a read's result.
 type Told = oneshot::Receiver<Result<Index, ReadError>>;
 
-/// Reads of one group that wait at most; more are told to come again.
+/// Maximum number of pending reads per group; further reads fail with a retryable error.
 const READS_MAX: usize = 4096;
 
 impl<R: Rt> Driver<R> {
-    /// Waits until what this replica has applied includes everything that was acknowledged before the call. The entry up to which that is.
+    /// Waits until this replica has applied everything acknowledged before the call, and returns the applied index.
     pub async fn read_index(&self, group: GroupId) -> Result<Index, ReadError> {
         if let Some(index) = self.leased(group) {
             self.count(|c| c.lease_reads += 1);
@@ -53,7 +53,7 @@ impl<R: Rt> Driver<R> {
         waiting.unwrap_or(Err(ReadError::Unknown(group)))?.await.unwrap_or(Err(ReadError::Again))
     }
 
-    /// Waits until what is committed up to an entry is applied here.
+    /// Waits until the committed entry at `index` is applied locally.
     async fn once_applied(&self, group: GroupId, index: Index) -> Result<Index, ReadError> {
         let told = {
             let mut replicas = self.0.replicas.borrow_mut();
@@ -66,7 +66,7 @@ impl<R: Rt> Driver<R> {
         told.await.unwrap_or(Err(ReadError::Again))
     }
 
-    /// Has one more wait: its number, and where it is told.
+    /// Registers a pending read and returns its id and result receiver.
     fn wait(&self, replica: &mut Replica<R>, index: Option<Index>) -> Result<(u64, Told), ReadError> {
         if replica.reads.len() >= READS_MAX {
             return Err(ReadError::Again);
@@ -77,12 +77,12 @@ impl<R: Rt> Driver<R> {
         Ok((number, told))
     }
 
-    /// A number that no read has had, of any start of any replica: an answer to an earlier one must not be taken for its own.
+    /// Returns a read id that is unique across replicas and restarts, so that a stale response cannot match a new read.
     fn read_number(&self) -> u64 {
         self.0.rt.rand()
     }
 
-    /// Raft has made sure of these.
+    /// Records the read indexes that Raft has confirmed.
     pub(super) fn note_reads(&self, replica: &mut Replica<R>, states: Vec<ReadState>) {
         for state in states {
             if let Some(read) = replica.reads.iter_mut().find(|read| read.number.to_le_bytes()[..] == state.request_ctx[..]) {
@@ -94,18 +94,18 @@ impl<R: Rt> Driver<R> {
         tell_reads(replica);
     }
 
-    /// Gives up on reads that nobody has answered for.
+    /// Fails pending reads that have timed out.
     pub(super) fn expire_reads(&self, replica: &mut Replica<R>) {
         let patience = self.0.config.tick.as_nanos() as u64 * 2 * self.0.config.election_ticks as u64;
         let since = self.0.rt.mono().saturating_sub(patience);
         for read in replica.reads.extract_if(.., |read| read.began < since) {
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = read.tell.send(Err(ReadError::Again));
         }
     }
 }
 
-/// Tells those who need no more than what is applied.
+/// Completes the reads whose read index is applied.
 pub(super) fn tell_reads<R: Rt>(replica: &mut Replica<R>) {
     let applied = replica.applied;
     for read in replica.reads.extract_if(.., |read| read.index.is_some_and(|index| index <= applied)) {

@@ -1,4 +1,4 @@
-//! What Raft wants: what must last goes into the journal, what is committed is carried out, what may be said is said.
+//! Processes Raft's `Ready`: writes to the journal, applies committed entries and sends messages.
 
 use super::{Driver, reads::tell_reads};
 use crate::{
@@ -11,7 +11,7 @@ use millpond_runtime::{GroupId, Index, NodeId, Rt, Share, Term};
 use raft::eraftpb::{Entry, EntryType, Message};
 
 impl<R: Rt> Driver<R> {
-    /// Does whatever Raft wants.
+    /// Processes every pending `Ready` of a replica.
     pub(super) fn drive(&self, replica: &mut Replica<R>) -> Result<(), LogError> {
         while replica.raw.has_ready() {
             let mut ready = replica.raw.ready();
@@ -51,15 +51,14 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Says who leads a group, as far as is known here now.
+    /// Reports a group's current leader to the `on_leader` callback.
     pub(super) fn tell_leader(&self, group: GroupId, leader: Option<(NodeId, Term)>) {
         if let Some(callback) = &*self.0.on_leader.borrow() {
             callback(group, leader);
         }
     }
 
-    /// Puts into the journal what must last: first a new term or vote, so that no entry there is of a newer term; last how far the log is
-    /// applied.
+    /// Appends Raft state to the journal. A new term or vote goes first, so that no stored entry has a newer term; the applied index goes last.
     fn put(&self, replica: &mut Replica<R>, vote: Option<(Term, u64)>, entries: Vec<Entry>) -> Result<(), LogError> {
         let (log, group) = (&self.0.log, replica.group);
         if let Some((term, vote)) = vote.filter(|new| *new != (replica.hard.term, replica.hard.vote)) {
@@ -80,7 +79,7 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Carries out what is committed.
+    /// Applies committed entries.
     fn apply(&self, replica: &mut Replica<R>, committed: &[Entry]) -> Result<(), LogError> {
         let Some(last) = committed.last() else { return Ok(()) };
         let (log, group) = (&self.0.log, replica.group);
@@ -101,7 +100,7 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// A change of members is committed.
+    /// Applies a committed membership change.
     fn change_members(&self, replica: &mut Replica<R>, entry: &Entry) -> Result<(), LogError> {
         let group = replica.group;
         let wrong = |what: String| LogError::Replica { group, what: format!("entry {} changes members: {what}", entry.index) };
@@ -113,7 +112,7 @@ impl<R: Rt> Driver<R> {
             |id: &RaftId| [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next].iter().any(|list| list.contains(id));
         replica.members.nodes.retain(|id, _| known(id));
         if !known(&replica.members.me) && replica.is_leader() {
-            // Raft's library would count on finding its leader among the members.
+            // The `raft` crate assumes that the leader is a member.
             replica.ask(|raw| raw.raft.become_follower(raw.raft.term, 0));
         }
         replica.members.conf = conf;
@@ -134,13 +133,13 @@ impl<R: Rt> Driver<R> {
         Ok(())
     }
 
-    /// Keeps what was promised: this replica counts from here on, and says so.
+    /// Reports a `Ready` as durable, so that this replica counts towards the quorum, and sends the held messages.
     pub(super) fn keep(&self, replica: &mut Replica<R>, promise: Promise) {
         replica.ask(|raw| raw.on_persist_ready(promise.number));
         self.post(replica, promise.messages);
     }
 
-    /// Has messages leave.
+    /// Queues messages for sending.
     pub(super) fn post(&self, replica: &Replica<R>, messages: Vec<Message>) {
         for (node, envelope) in replica.address(messages) {
             self.note_offer(node, &envelope);
@@ -149,8 +148,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// The log did not take what Raft wants to last. Nothing of it was promised: the replica begins anew from what is on stable media, as
-    /// after a crash.
+    /// Handles a Raft write that the log rejected. Nothing in it was acknowledged, so the replica restarts from its durable state, as after a crash.
     pub(super) fn refused(&self, mut replica: Replica<R>, group: GroupId, error: &LogError) {
         replica.lose_waiters();
         let term = replica.term().0;

@@ -1,10 +1,8 @@
-//! Snapshots that come in.
+//! Receives snapshots.
 //!
-//! An offer is not passed on to Raft but taken up: one piece is asked for after the other, and asked for again if it does not come, so that a connection that breaks
-//! costs no more than one piece. Once all is here and checked, the log installs it and the replica begins anew with that, as after a start. Only then does
-//! Raft hear of the offer: it finds that it has the entry, and says so to its leader. So Raft itself never waits for a snapshot to be kept.
+//! The driver handles a snapshot offer itself. It requests one chunk at a time and retries on timeout, so a broken connection costs at most one chunk. Once the snapshot is complete and verified, the log installs it and the replica restarts from it. Only then is the offer passed to Raft, which finds the entry present and acknowledges it. Raft therefore never waits for a snapshot to be persisted.
 //!
-//! Never installed: one whose last entry is here already, committed or not, since what follows that in the log may have been promised to a leader.
+//! A snapshot whose last entry is already in the log, committed or not, is never installed: later entries may have been acknowledged to a leader.
 
 use super::Driver;
 use crate::{
@@ -22,26 +20,26 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// One on its way.
+/// An incoming snapshot transfer.
 pub(super) struct Incoming {
     number: u64,
-    /// Where it comes from.
+    /// The sending node.
     node: NodeId,
     /// The offer.
     offer: Message,
-    /// What came last.
+    /// The most recently received chunk.
     piece: RefCell<Option<SnapshotPiece>>,
     arrived: Notify,
-    /// It cannot be had any more.
+    /// Whether the sender has ended the transfer.
     gone: Cell<bool>,
-    /// All is here, and is being checked and installed.
+    /// Whether the snapshot is complete and being verified and installed.
     finishing: Cell<bool>,
-    /// What another leader has offered meanwhile, and from which node.
+    /// An offer from another leader during this transfer, with its node.
     other: RefCell<Option<(NodeId, Message)>>,
 }
 
 impl Incoming {
-    /// The other side cannot send it any more.
+    /// Marks the snapshot as no longer available from the sender.
     pub(super) fn end(&self, node: NodeId, end: &SnapshotEnd) {
         if (self.node, self.number) == (node, end.number) {
             self.gone.set(true);
@@ -55,7 +53,7 @@ impl Incoming {
     }
 }
 
-/// Nothing comes of a snapshot.
+/// Reason an incoming snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error("its sender says nothing any more, or has it no more")]
@@ -68,20 +66,20 @@ enum Failed {
     Log(#[from] LogError),
 }
 
-/// What became of an attempt to install one.
+/// Result of an attempt to install a snapshot.
 enum Placed<R: Rt> {
-    /// It is there once the journal has synced so far.
+    /// Installed, and durable once the journal has synced to this position.
     Installed(Lsn),
-    /// Not now.
+    /// The installation must be retried later.
     Later(Received<R>),
-    /// It is not needed any more.
+    /// The snapshot is no longer needed.
     Needless(Received<R>),
-    /// It will not be.
+    /// The installation failed permanently.
     Refused(LogError, Received<R>),
 }
 
 impl<R: Rt> Driver<R> {
-    /// A leader offers a snapshot.
+    /// Handles a leader's snapshot offer.
     pub(super) fn offered(&self, replica: &mut Replica<R>, node: NodeId, offer: Message) {
         if offer.term < replica.raw.raft.term {
             return;
@@ -103,7 +101,7 @@ impl<R: Rt> Driver<R> {
         }
         let all = &mut *self.0.snapshots.borrow_mut();
         if let Some(under_way) = all.incoming.get(&group) {
-            // It goes on for as long as its sender lives, whoever leads.
+            // The current transfer continues while its sender is alive, even across leader changes.
             if under_way.number != number {
                 *under_way.other.borrow_mut() = Some((node, incoming.offer));
             }
@@ -129,7 +127,7 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    /// Another leader has made an offer meanwhile. It hears how far the replica has come: what it lacks now may be entries.
+    /// Responds to an offer that another leader made during the transfer. The response reports the replica's new position, from which entries may suffice.
     fn answer_other(&self, group: GroupId, incoming: &Incoming, done: bool) {
         let Some((node, offer)) = incoming.other.take() else { return };
         let (from, to, number) = (offer.to, offer.from, snapshot_number(offer.get_snapshot()));
@@ -155,7 +153,7 @@ impl<R: Rt> Driver<R> {
         self.say(incoming.node, group, Said::Ask(SnapshotAsk { from, to, number, file, position, bytes: bytes as u32 }));
     }
 
-    /// A piece comes.
+    /// Handles a received snapshot chunk.
     pub(super) fn take_piece(&self, group: GroupId, node: NodeId, piece: SnapshotPiece) {
         let incoming = self.0.snapshots.borrow().incoming.get(&group).cloned();
         if let Some(incoming) = incoming.filter(|incoming| (incoming.node, incoming.number) == (node, piece.number)) {
@@ -164,7 +162,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// A tick has passed: senders are told of what takes a while here.
+    /// Sends keepalives for snapshots that are being verified or installed. Called on every tick.
     pub(super) fn keep_incoming(&self) {
         for (group, incoming) in self.0.snapshots.borrow().incoming.iter().filter(|(_, incoming)| incoming.finishing.get()) {
             self.say_ask(*group, incoming, 0, 0, 0);
@@ -211,7 +209,7 @@ impl<R: Rt> Driver<R> {
         Ok(manifest)
     }
 
-    /// A piece, or the beginning of it, asked for until it comes or nobody has answered for too long.
+    /// Fetches a chunk or a prefix of it, retrying until the snapshot timeout.
     async fn piece(&self, group: GroupId, incoming: &Incoming, file: u64, position: u64, bytes: usize) -> Result<SnapshotPiece, Failed> {
         let rt = &self.0.rt;
         let since = rt.mono();
@@ -232,7 +230,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Has the replica begin anew with a snapshot that is here.
+    /// Installs a received snapshot and restarts the replica from it.
     async fn put_in_place(&self, group: GroupId, incoming: &Incoming, mut received: Received<R>) -> Result<(), Failed> {
         let since = self.0.rt.mono();
         loop {
@@ -270,7 +268,7 @@ impl<R: Rt> Driver<R> {
         members.me = replica.members.me;
         match self.0.log.install(ready, members.encode()) {
             Ok(lsn) => {
-                // What it had promised and not said yet is not said.
+                // Messages held until the next sync are dropped.
                 replicas.remove(&group).into_iter().for_each(|mut replica| replica.lose_waiters());
                 Placed::Installed(lsn)
             }
@@ -285,7 +283,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// The snapshot lasts: the replica takes part again.
+    /// Reopens the replica once the snapshot is durable.
     fn begin_with(&self, group: GroupId, incoming: &Incoming) -> Result<(), Failed> {
         if self.is_stopping() {
             return Err(Failed::Away);
@@ -309,7 +307,7 @@ impl<R: Rt> Driver<R> {
     }
 }
 
-/// The piece that was asked for; `None` if there is none to be had.
+/// Waits for the requested chunk. Returns `None` if the sender ended the transfer.
 async fn answer(incoming: &Incoming, file: u64, position: u64) -> Option<SnapshotPiece> {
     loop {
         if incoming.gone.get() {
@@ -323,23 +321,23 @@ async fn answer(incoming: &Incoming, file: u64, position: u64) -> Option<Snapsho
     }
 }
 
-/// Whether the replica has committed as much, or has that very entry.
+/// Returns whether the replica has committed `index` or has an entry with this index and term.
 fn has<R: Rt>(replica: &Replica<R>, (index, term): (Index, Term)) -> bool {
     let log = &replica.raw.raft.raft_log;
     index.0 <= log.committed || log.match_term(index.0, term.0)
 }
 
-/// Raft hears of an offer whose last entry is in the log already: it says so, and keeps nothing.
+/// Passes Raft an offer whose last entry is already in the log. Raft acknowledges it and stores nothing.
 fn tell_raft<R: Rt>(replica: &mut Replica<R>, mut offer: Message) {
     let mut conf = replica.members.conf.clone();
     if !conf.voters.contains(&replica.members.me) {
-        // It is none yet, or none any more, as far as it knows. Raft would say nothing.
+        // This replica is not a voter in its own view, so Raft would not respond.
         conf.voters.push(replica.members.me);
     }
     let of = offer.mut_snapshot();
     of.data = Bytes::new();
     of.mut_metadata().set_conf_state(conf);
     debug_assert_eq!(offer.get_msg_type(), MessageType::MsgSnapshot);
-    // What Raft refuses has no effect.
+    // A message that Raft rejects has no effect.
     let _ = replica.ask(|raw| raw.step(offer));
 }

@@ -1,16 +1,10 @@
-//! Groups that cost nothing while nobody asks anything of them.
+//! Quiescence: idle groups stop ticking and sending heartbeats.
 //!
-//! A leader whose group has been idle for a while, and whose replicas all have all of its log, says `MsgBeat` to each of them and rests: it no
-//! longer ticks. A follower that agrees rests, too; one that does not takes it as a heartbeat, and its answer wakes the leader. So does whatever
-//! else is said to one that rests. This is about time alone: a replica that rests votes, answers and appends as any other. Since all have all of the log, the
-//! message also says that all of it is committed, as a heartbeat would: so one whose followers have yet to hear that rests at once
-//! (`driver/commits.rs`), and thousands of groups of which each is written to now and then neither tick nor beat in between.
+//! When a group is idle and all replicas have the whole log, the leader sends each a `MsgBeat` and stops ticking. A follower in the same state quiesces too. Any other follower treats the message as a heartbeat, and its response wakes the leader. Any other message also wakes its recipient. Only timers are affected: a quiescent replica votes, responds and appends as usual. The message also carries the commit index, so a leader with an unannounced commit quiesces immediately (`driver/commits.rs`). Thousands of rarely written groups thus need no ticks or heartbeats between writes.
 //!
-//! Who would miss the leader, when nobody ticks? Nodes say to each other that they live, for all groups at once, in frames without messages.
-//! Followers wake when the node of their leader is silent for as long as a leader may be, or begins another life: it has started again, or a
-//! leader there has gone, which may have been theirs; the others there wake as well, and say that they lead. A message to rest that is lost leaves a follower that ticks; it asks
-//! for votes in the end, and wakes the leader by it. One that comes late, from another life than its frame, is none: its leader may have broken
-//! since, and nothing would tell of that again.
+//! Leader failure is detected per node: nodes exchange empty frames as heartbeats for all groups. Followers wake when their leader's node is silent for an election timeout or changes its incarnation. A new incarnation means that the node restarted or lost one of its leaders; its remaining leaders wake and send heartbeats.
+//!
+//! If a quiesce message is lost, the follower keeps ticking and eventually requests votes, which wakes the leader. A delayed quiesce message whose incarnation differs from its frame's is not obeyed: the leader may have failed since, and that would not be signalled again.
 
 use super::Driver;
 use crate::replica::Replica;
@@ -21,14 +15,14 @@ use raft::{
 };
 
 impl<R: Rt> Driver<R> {
-    /// Has a group rest that has been idle for long enough.
+    /// Quiesces a group that has been idle for long enough.
     pub(super) fn rest(&self, replica: &mut Replica<R>) {
         if replica.idle_ticks >= self.0.config.quiet_ticks {
             self.rest_now(replica);
         }
     }
 
-    /// Has a group rest if nobody needs anything of it, and says so. Whether it does.
+    /// Quiesces a group without pending work and notifies the followers. Returns whether it quiesced.
     pub(super) fn rest_now(&self, replica: &mut Replica<R>) -> bool {
         if !replica.may_rest() {
             return false;
@@ -50,18 +44,18 @@ impl<R: Rt> Driver<R> {
 }
 
 impl<R: Rt> Replica<R> {
-    /// Something is asked of it, or said to it.
+    /// Ends quiescence and resets the idle timer.
     pub(crate) fn wake(&mut self) {
         (self.quiet, self.idle_ticks) = (false, 0);
     }
 
-    /// Nothing is under way in it, and all that it has lasts.
+    /// Returns whether nothing is in flight and the whole log is durable.
     fn is_idle(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         self.promises.is_empty() && self.reads.is_empty() && self.waiters.is_empty() && log.persisted == log.last_index()
     }
 
-    /// Whether a leader may rest: nobody needs anything of it.
+    /// Returns whether this replica is a leader without pending work.
     fn may_rest(&self) -> bool {
         let raft = &self.raw.raft;
         let last = raft.raft_log.last_index();
@@ -73,13 +67,13 @@ impl<R: Rt> Replica<R> {
             && raft.lead_transferee.is_none()
             && raft.pending_read_count() == 0
             && !raft.has_pending_conf()
-            // One that was unreachable stays in the state of a probe until there is something new for it.
+            // A formerly unreachable follower stays in the probe state until the next entry.
             && raft.prs().iter().all(|(id, progress)| {
                 self.members.nodes.contains_key(id) && progress.matched == last && progress.state != ProgressState::Snapshot
             })
     }
 
-    /// Rests as its leader says, whose node is in this life, if it has all that the leader has, which is committed, and knows where that lives. Whether it does.
+    /// Handles a quiesce message from a node in `incarnation`, and returns whether this follower quiesced. It must have the leader's whole, committed log and know the leader's node.
     pub(crate) fn rest_with(&mut self, message: &Message, life: u64) -> bool {
         let raft = &self.raw.raft;
         let may = (raft.state, raft.term, raft.leader_id) == (StateRole::Follower, message.term, message.from)
@@ -88,7 +82,7 @@ impl<R: Rt> Replica<R> {
             && raft.raft_log.last_index() == message.commit
             && self.members.nodes.contains_key(&message.from);
         if may {
-            // The leader has heard, in this term, that it has all up to there: what it has there is the leader's.
+            // This replica acknowledged the index to the leader in this term, so the logs match up to it.
             self.ask(|raw| raw.raft.raft_log.commit_to(message.commit));
             self.quiet = true;
         }

@@ -1,8 +1,6 @@
-//! Snapshots that leave: for followers that lack what the log has not got any more.
+//! Sends snapshots to followers that need entries the log has deleted.
 //!
-//! Raft asks for one ([`crate::storage`]); it is taken beside Raft, and Raft asks again. What it sends then is an offer; whoever gets that asks for the
-//! pieces (see `receipt`), which leave no faster than is configured. Raft sends that follower nothing else until it is told how that ended: it is told in
-//! any case, at the latest when nothing was heard of it for a while. A snapshot stays good whoever leads, so pieces are given as long as somebody asks.
+//! Raft requests a snapshot ([`crate::storage`]), the driver takes it in the background, and Raft retries. Raft's message is only an offer: the follower then requests the chunks (see `snapshot_receive`), which are rate limited. Raft sends that follower nothing else until the outcome is reported, which always happens, at the latest on timeout. A snapshot stays valid across leader changes, so chunks are served as long as they are requested.
 
 use super::{Driver, receipt::Incoming};
 use crate::{
@@ -21,21 +19,21 @@ use std::{
     time::Duration,
 };
 
-/// Pieces that are on their way at once.
+/// Maximum number of chunks served concurrently.
 const SERVED_MAX: usize = 32;
 
-/// All of them, of both kinds.
+/// State of all outgoing and incoming snapshots.
 pub(super) struct Snapshots<R: Rt> {
-    /// Groups of which one is being taken.
+    /// Groups whose snapshot is being taken.
     taking: BTreeSet<GroupId>,
     held: BTreeMap<GroupId, Held<R>>,
-    /// Who was offered which, and Raft waits for its end.
+    /// Offers whose outcome Raft is waiting for, by recipient.
     offers: BTreeMap<(GroupId, RaftId), Offered>,
-    /// Whose piece is being read.
+    /// Replicas for which a chunk is being read.
     serving: BTreeSet<(GroupId, RaftId)>,
-    /// Whose piece may leave when.
+    /// Rate limiter for outgoing chunks.
     turns: Turns,
-    /// What is being received.
+    /// Incoming transfers.
     pub(super) incoming: BTreeMap<GroupId, Rc<Incoming>>,
 }
 
@@ -52,31 +50,31 @@ impl<R: Rt> Default for Snapshots<R> {
     }
 }
 
-/// One that was taken.
+/// A snapshot retained for sending.
 struct Held<R: Rt> {
     number: u64,
     snapshot: Rc<Snapshot<R>>,
     used: Nanos,
-    /// Somebody has it: unless others are still at it, nobody waits for it.
+    /// Whether a follower has received the snapshot, so that it can be released unless other transfers use it.
     done: bool,
 }
 
-/// One that a replica was offered.
+/// An outstanding snapshot offer.
 struct Offered {
     number: u64,
     node: NodeId,
-    /// Whether it has asked for something.
+    /// Whether the replica has requested a chunk.
     begun: bool,
     heard: Nanos,
 }
 
 impl<R: Rt> Driver<R> {
-    /// Nothing is heard of a snapshot for so long: it is given up.
+    /// Returns the inactivity timeout of a snapshot transfer.
     pub(super) fn patience(&self) -> Duration {
         self.0.config.tick * self.0.config.snapshot_patience_ticks as u32
     }
 
-    /// A piece that has not come after this time is asked for again.
+    /// Returns the time after which a chunk request is retried.
     pub(super) fn again_after(&self) -> Duration {
         self.0.config.tick * (4 * self.0.config.heartbeat_ticks) as u32
     }
@@ -85,7 +83,7 @@ impl<R: Rt> Driver<R> {
         self.queue(node).push(Envelope { group, said });
     }
 
-    /// Takes a snapshot, unless enough are under way; Raft asks again.
+    /// Takes a snapshot in the background unless the limit is reached. Raft retries its request.
     pub(super) fn take_snapshot(&self, group: GroupId) {
         {
             let mut all = self.0.snapshots.borrow_mut();
@@ -125,7 +123,7 @@ impl<R: Rt> Driver<R> {
         self.with(group, |replica| replica.raw.store().offer(Some(offer)));
     }
 
-    /// A message leaves: if it offers a snapshot, Raft waits for the end of that.
+    /// Tracks an outgoing message if it is a snapshot offer, because Raft waits for the outcome.
     pub(super) fn note_offer(&self, node: NodeId, envelope: &Envelope) {
         let Said::Raft(message) = &envelope.said else { return };
         if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -144,7 +142,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Messages to a node did not arrive: offers that nobody there has taken up may be among them.
+    /// Fails the offers to an unreachable node whose transfer has not started, because they may have been lost.
     pub(super) fn miss_offers(&self, node: NodeId) {
         let missed: Vec<_> = {
             let all = self.0.snapshots.borrow();
@@ -155,7 +153,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// Raft is told how a snapshot ended.
+    /// Reports the outcome of a snapshot transfer to Raft.
     fn report(&self, group: GroupId, to: RaftId, status: SnapshotStatus) {
         {
             let all = &mut *self.0.snapshots.borrow_mut();
@@ -168,7 +166,7 @@ impl<R: Rt> Driver<R> {
         self.with(group, |replica| replica.ask(|raw| raw.report_snapshot(to, status)));
     }
 
-    /// Somebody asks for a piece.
+    /// Serves a request for a snapshot chunk.
     pub(super) fn serve(&self, group: GroupId, node: NodeId, ask: SnapshotAsk) {
         let SnapshotAsk { from, to, number, file, position, bytes } = ask;
         let now = self.0.rt.mono();
@@ -206,19 +204,19 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    /// The largest piece, in bytes: whole blocks, one at least. If so many are on their way at once, each is there before it is asked for again.
+    /// Returns the maximum chunk size in bytes (whole blocks, at least one) at which `serving` concurrent chunks arrive before their requests are retried.
     fn piece_max(&self, serving: usize) -> usize {
         let bytes = u128::from(self.snapshot_rate()) * self.again_after().as_nanos() / 2_000_000_000;
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / serving.max(1);
         (share / BLOCK_BYTES * BLOCK_BYTES).max(BLOCK_BYTES)
     }
 
-    /// How fast snapshots may leave now, in bytes per second.
+    /// Returns the current snapshot rate limit, in bytes per second.
     fn snapshot_rate(&self) -> u64 {
         self.0.pace.borrow_mut().of(self.0.config.snapshot_bytes_per_second)
     }
 
-    /// Waits until so many bytes may leave.
+    /// Waits until the rate limit allows sending `bytes`.
     async fn wait_turn(&self, bytes: usize) {
         let wait = self.0.snapshots.borrow_mut().turns.wait(self.0.rt.mono(), bytes, self.snapshot_rate());
         if wait > 0 {
@@ -226,7 +224,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// The other side has come to an end with a snapshot.
+    /// Handles a peer's notice that a snapshot transfer has ended.
     pub(super) fn end_snapshot(&self, group: GroupId, node: NodeId, end: SnapshotEnd) {
         let (offered, incoming) = {
             let all = self.0.snapshots.borrow();
@@ -244,7 +242,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    /// A tick has passed: what nobody wants goes, and what nobody speaks of has failed.
+    /// Releases unused snapshots and fails timed-out transfers. Called on every tick.
     pub(super) fn look_after_snapshots(&self) {
         self.keep_incoming();
         let (now, patience) = (self.0.rt.mono(), self.patience().as_nanos() as Nanos);
@@ -276,7 +274,7 @@ impl<R: Rt> Driver<R> {
     }
 }
 
-/// A piece, and the length of the whole file.
+/// Reads a chunk and returns it with the total file length.
 async fn read<R: Rt>(snapshot: &Snapshot<R>, file: u64, position: u64, len: usize) -> Result<(u64, Bytes), LogError> {
     let manifest = snapshot.manifest_bytes();
     if file == 0 {

@@ -2,7 +2,7 @@ use super::*;
 use std::sync::{Arc, Mutex};
 use tracing::{Event, Metadata, Subscriber, field::Visit, span};
 
-/// Writes fields of events down.
+/// Subscriber that records the fields of events.
 struct Listener(Arc<Mutex<Vec<String>>>);
 
 struct Fields(Vec<String>);
@@ -33,7 +33,7 @@ impl Subscriber for Listener {
 }
 
 #[test]
-fn what_raft_says_names_the_group_the_replica_and_the_term() {
+fn raft_log_records_include_group_replica_and_term() {
     let heard = Arc::new(Mutex::new(Vec::new()));
     tracing::subscriber::with_default(Listener(Arc::clone(&heard)), || {
         let replica = of_group(&logger(), GroupId(7)).new(o!("raft_id" => 3_u64));

@@ -10,12 +10,12 @@ fn some() -> Membership {
 }
 
 #[test]
-fn members_come_back() {
+fn membership_round_trips() {
     assert_eq!(Membership::decode(&some().encode()), Ok(some()));
 }
 
 #[test]
-fn what_is_cut_or_longer_is_refused() {
+fn truncated_or_trailing_bytes_are_rejected() {
     let bytes = some().encode();
     for cut in 0..bytes.len() {
         assert!(Membership::decode(&bytes[..cut]).is_err(), "{cut} bytes");
@@ -27,7 +27,7 @@ fn what_is_cut_or_longer_is_refused() {
 
 proptest! {
     #[test]
-    fn junk_is_no_membership(junk in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected_or_round_trip(junk in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut junk = junk;
         if let Some(first) = junk.first_mut() {
             *first = VERSION;

@@ -3,7 +3,7 @@ use super::*;
 const MS: Nanos = 1_000_000;
 const RATE: u64 = 64 << 20;
 
-/// So many ticks in which something is sent and writers wait for so long. The rate then.
+/// Runs `ticks` ticks with catch-up traffic and write latency `wait`, and returns the resulting rate.
 fn ticks(pace: &mut Pace, ticks: usize, wait: Nanos) -> u64 {
     for _ in 0..ticks {
         (0..10).for_each(|_| pace.waited(wait));
@@ -14,7 +14,7 @@ fn ticks(pace: &mut Pace, ticks: usize, wait: Nanos) -> u64 {
 }
 
 #[test]
-fn it_gives_way_while_writers_wait_for_longer_and_comes_back() {
+fn rate_backs_off_under_high_latency_and_recovers() {
     let mut pace = Pace::default();
     assert_eq!(pace.of(RATE), RATE / 8, "it begins low");
     assert_eq!(ticks(&mut pace, 100, 2 * MS), RATE);
@@ -25,7 +25,7 @@ fn it_gives_way_while_writers_wait_for_longer_and_comes_back() {
 }
 
 #[test]
-fn it_gives_way_if_some_are_late_though_most_are_not() {
+fn rate_backs_off_on_tail_latency() {
     let mut pace = Pace::default();
     let mut hundred = |late: usize| {
         (0..100).for_each(|n| pace.waited(if n < late { 6 * MS } else { MS }));
@@ -38,7 +38,7 @@ fn it_gives_way_if_some_are_late_though_most_are_not() {
 }
 
 #[test]
-fn without_writers_it_rises_and_a_slow_rate_stays_what_it_is() {
+fn rate_rises_without_writers_and_low_limit_is_unchanged() {
     let mut pace = Pace::default();
     ticks(&mut pace, 10, MS);
     assert_eq!((ticks(&mut pace, 10, 100 * MS), pace.of(64 << 10)), (FLOOR, 64 << 10));
@@ -50,7 +50,7 @@ fn without_writers_it_rises_and_a_slow_rate_stays_what_it_is() {
 }
 
 #[test]
-fn after_a_pause_it_begins_low_again() {
+fn rate_resets_after_pause() {
     let mut pace = Pace::default();
     assert_eq!(ticks(&mut pace, 100, MS), RATE);
     (0..PAUSE_TICKS).for_each(|_| pace.tick());
@@ -60,14 +60,14 @@ fn after_a_pause_it_begins_low_again() {
 }
 
 #[test]
-fn a_cluster_that_has_become_slower_is_what_is_usual_after_a_while() {
+fn baseline_adapts_to_slower_cluster() {
     let mut pace = Pace::default();
     ticks(&mut pace, 400, MS);
     assert_eq!(ticks(&mut pace, (WHILE_TICKS as usize) * (WHILES + 1), 10 * MS), RATE);
 }
 
 #[test]
-fn turns_keep_the_rate() {
+fn limiter_enforces_rate() {
     let mut turns = Turns::default();
     let waits: Vec<Nanos> = (0..3).map(|_| turns.wait(5 * MS, 1 << 20, 1 << 30)).collect();
     assert_eq!(waits, [0, 976_563, 1_953_125]);

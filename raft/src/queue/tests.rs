@@ -17,7 +17,7 @@ fn take(queue: &Queue) -> Option<Vec<u64>> {
 }
 
 #[test]
-fn a_frame_takes_what_has_room_in_it_in_order() {
+fn frame_takes_messages_in_order_up_to_size_limit() {
     let queue = Queue::new(usize::MAX);
     for (group, bytes) in [(1, 10), (2, CUT_BYTES), (3, 10)] {
         queue.push(some(group, bytes));
@@ -27,7 +27,7 @@ fn a_frame_takes_what_has_room_in_it_in_order() {
 }
 
 #[test]
-fn what_is_too_much_is_dropped_and_one_always_fits() {
+fn full_queue_drops_messages_but_one_always_fits() {
     let queue = Queue::new(1000);
     for (group, bytes) in [(1, 5000), (2, 10)] {
         queue.push(some(group, bytes));
@@ -46,7 +46,7 @@ fn what_is_too_much_is_dropped_and_one_always_fits() {
 }
 
 #[test]
-fn a_beat_brings_a_frame_with_whatever_waits() {
+fn heartbeat_yields_frame_with_queued_messages() {
     let queue = Queue::new(1000);
     queue.beat();
     assert_eq!(take(&queue), Some(vec![]));

@@ -1,32 +1,32 @@
-//! How a conversation between nodes begins: who speaks to whom, and in which version. The layout of these two never changes.
+//! Connection handshake between nodes: identification and version negotiation. The layout of its two messages never changes.
 
 use super::WireError;
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{NodeId, codec::Reader};
 
-/// What a greeting begins with: as the length of a frame of any other protocol it would be more than is allowed.
+/// Magic bytes of a handshake. Read as a frame length in any other protocol, they exceed the limit.
 pub const MAGIC: [u8; 4] = *b"MPRG";
-/// What a welcome begins with.
+/// Magic bytes of a handshake response.
 const WELCOME_MAGIC: [u8; 4] = *b"MPRW";
-/// Bytes of a greeting.
+/// Size of a handshake.
 pub const GREETING_BYTES: usize = 60;
-/// Bytes of a welcome.
+/// Size of a handshake response.
 pub const WELCOME_BYTES: usize = 20;
 
-/// Versions of the conversation that a node speaks, so that nodes of two releases can be in one cluster while it is upgraded: all from the oldest to the newest.
+/// Inclusive range of protocol versions that a node supports, so that two releases can share a cluster during an upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// The first one that it still speaks.
+    /// The oldest supported version.
     pub oldest: u32,
-    /// The last one that it knows.
+    /// The newest supported version.
     pub newest: u32,
 }
 
 impl Versions {
-    /// Those of this program.
+    /// The versions this build supports.
     pub const OURS: Self = Self { oldest: 3, newest: 3 };
 
-    /// The newest that both know.
+    /// Returns the newest version that both sides support.
     #[must_use]
     pub fn common(self, other: Self) -> Option<u32> {
         let newest = self.newest.min(other.newest);
@@ -48,25 +48,25 @@ impl std::fmt::Display for Versions {
     }
 }
 
-/// Who speaks to whom.
+/// First message on a connection, identifying both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    /// Nodes of another cluster have no business here.
+    /// The cluster id. Nodes of other clusters are rejected.
     pub cluster: u64,
-    /// Who dialled.
+    /// The dialling node.
     pub from: NodeId,
-    /// Whom it wanted.
+    /// The intended recipient.
     pub to: NodeId,
-    /// Which of the journal homes there: replicas of a group live in homes of the same number.
+    /// The target log directory. All replicas of a group are in log directories with the same number.
     pub home: u32,
-    /// How far the disk of the one who dialled has come, which whoever is dialled may know better.
+    /// Disk generation of the dialling node. The recipient may know of a newer one.
     pub age: u64,
-    /// Which start has brought it there.
+    /// Id of the node start that produced this generation.
     pub start: u64,
 }
 
 impl Greeting {
-    /// As it is sent by a node that speaks these versions.
+    /// Encodes the handshake with the sender's supported versions.
     #[must_use]
     pub fn encode(&self, versions: Versions) -> Bytes {
         let mut out = BytesMut::with_capacity(GREETING_BYTES);
@@ -82,7 +82,7 @@ impl Greeting {
         sealed(out)
     }
 
-    /// Reads what [`Greeting::encode`] has written: [`GREETING_BYTES`].
+    /// Decodes the [`HANDSHAKE_BYTES`] bytes written by [`Handshake::encode`].
     pub fn decode(bytes: &[u8]) -> Result<(Self, Versions), WireError> {
         let mut r = Reader::new(bytes);
         if r.take(4)? != MAGIC {
@@ -95,23 +95,23 @@ impl Greeting {
     }
 }
 
-/// What a greeting is answered with, if whoever greets is welcome.
+/// Response to the handshake of an accepted peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// What both are to speak; none if there is nothing that both know, and then nothing follows.
+    /// The negotiated version. `None` if there is no common one, which ends the connection.
     pub version: Option<u32>,
-    /// What the one who answers speaks.
+    /// The versions the responding node supports.
     pub versions: Versions,
 }
 
 impl Welcome {
-    /// To one who speaks these versions, from one who speaks those.
+    /// Creates the response to a peer that supports `theirs`.
     #[must_use]
     pub fn new(theirs: Versions, ours: Versions) -> Self {
         Self { version: theirs.common(ours), versions: ours }
     }
 
-    /// As it is sent.
+    /// Encodes the response.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(WELCOME_BYTES);
@@ -122,7 +122,7 @@ impl Welcome {
         sealed(out)
     }
 
-    /// Reads what [`Welcome::encode`] has written: [`WELCOME_BYTES`].
+    /// Decodes the [`HANDSHAKE_REPLY_BYTES`] bytes written by [`HandshakeReply::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(bytes);
         if r.take(4)? != WELCOME_MAGIC {
@@ -133,7 +133,7 @@ impl Welcome {
         Ok(Self { version: Some(version).filter(|version| *version > 0), versions: Versions::checked(oldest, newest)? })
     }
 
-    /// The version to speak, for one who speaks `ours`.
+    /// Returns the negotiated version, checked against `ours`.
     pub fn agreed(&self, ours: Versions) -> Result<u32, WireError> {
         match self.version {
             Some(version) if (ours.oldest..=ours.newest).contains(&version) => Ok(version),
@@ -143,7 +143,7 @@ impl Welcome {
     }
 }
 
-/// Two nodes that cannot understand each other.
+/// Returns the error for two nodes without a common protocol version.
 pub(crate) fn nothing_in_common(theirs: Versions, ours: Versions) -> WireError {
     let older = if theirs.newest < ours.oldest { "it" } else { "this node" };
     WireError::Stranger(format!("it speaks {theirs}, this node {ours}: upgrade {older} first, release by release"))
@@ -154,7 +154,7 @@ fn sealed(mut out: BytesMut) -> Bytes {
     out.freeze()
 }
 
-/// The checksum at the end is that of what lies before it.
+/// Verifies the trailing checksum against the preceding bytes.
 fn check(bytes: &[u8], mut r: Reader<'_>) -> Result<(), WireError> {
     let found = crc32fast::hash(&bytes[..r.at()]);
     let expected = r.u32()?;

@@ -1,7 +1,6 @@
-//! What replicas say about a snapshot beside Raft: whoever receives asks for one piece after the other, so that it comes no faster than it can be kept, and goes on
-//! where it was when a connection breaks.
+//! Snapshot transfer messages, exchanged outside Raft. The receiver requests one chunk at a time, which provides backpressure and lets it resume after a broken connection.
 //!
-//! Each has the head of a message, whose numbers mean other things than in Raft's:
+//! They reuse the header of Raft messages, with different field meanings:
 //!
 //! ```text
 //!   type         term  log term  index  commit    commit term     reject hint  reject         entries
@@ -10,71 +9,71 @@
 //!   34 end       0     number    0, or 1 if it is damaged              0     0    1 if it failed 0
 //! ```
 //!
-//! `number` is the snapshot's, `file` 0 its manifest, from 1 on its segments.
+//! `number` identifies the snapshot. File 0 is its manifest, and files from 1 on are its segments.
 
 use super::{MESSAGE_BYTES, Said, WireError};
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{GroupId, codec::Reader};
 
-/// The largest piece, in bytes.
+/// Maximum chunk size, in bytes.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
 
 const ASK: u8 = 32;
 const PIECE: u8 = 33;
 const END: u8 = 34;
 
-/// See the module.
+/// Request for a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotAsk {
-    /// The replica that asks.
+    /// The requesting replica.
     pub from: u64,
     /// The replica that offered it.
     pub to: u64,
     /// The snapshot.
     pub number: u64,
-    /// 0 its manifest, from 1 on its segments.
+    /// File number: 0 for the manifest, from 1 on for the segments.
     pub file: u64,
     /// The first byte.
     pub position: u64,
-    /// At most [`PIECE_BYTES_MAX`]; 0 if nothing is wanted but that the sender knows that it is still wanted.
+    /// Requested size, at most [`CHUNK_BYTES_MAX`]; 0 for a keepalive.
     pub bytes: u32,
 }
 
-/// See the module.
+/// A chunk of one snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPiece {
     /// The replica that offered it.
     pub from: u64,
-    /// The replica that asked.
+    /// The requesting replica.
     pub to: u64,
     /// The snapshot.
     pub number: u64,
-    /// As asked for.
+    /// The requested file number.
     pub file: u64,
-    /// As asked for.
+    /// The requested byte position.
     pub position: u64,
     /// Bytes of the whole file.
     pub len: u64,
-    /// As many as were asked for, or fewer; of a segment whole blocks.
+    /// At most the requested number of bytes; whole blocks for a segment.
     pub data: Bytes,
 }
 
-/// See the module.
+/// Notice that a snapshot transfer has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotEnd {
-    /// Who says so: the one that receives, or the one that cannot send any more.
+    /// The replica that ends the transfer: the receiver, or a sender that cannot continue.
     pub from: u64,
-    /// The other one.
+    /// The other side of the transfer.
     pub to: u64,
     /// The snapshot.
     pub number: u64,
     /// Whether it is installed, or not needed any more.
     pub done: bool,
-    /// Whether what has come is not what was written once: the disk of one of the two is damaged.
+    /// Whether the received data was corrupt, which points to a disk fault on either side.
     pub damaged: bool,
 }
 
-/// What all messages begin with, behind the group.
+/// Header of every message, following the group id.
 pub(super) struct Head {
     pub(super) from: u64,
     pub(super) to: u64,
@@ -134,7 +133,7 @@ impl SnapshotEnd {
     }
 }
 
-/// What the head begins, if it is one of these. Nothing that it counts on is left unchecked.
+/// Decodes and validates a snapshot transfer message. Returns `None` for other message types.
 pub(super) fn said(head: &Head, r: &mut Reader<'_>, frame: &Bytes) -> Result<Option<Said>, WireError> {
     let Head { from, to, numbers: [_, number, file, position, len, _], kind, reject, context, count, .. } = *head;
     if !matches!(kind, ASK | PIECE | END) {

@@ -39,7 +39,7 @@ fn large_payloads_are_not_copied() {
     let back = decode(&frame).expect("a frame");
     let data = of(&back.envelopes[0]).entries[0].data.as_ptr();
     assert!(frame.as_ptr_range().contains(&data), "a slice of the frame");
-    // A frame is not kept for a small part of it.
+    // A small payload must not pin the whole frame.
     let frame = gather(&encode(LIFE, &[envelope, some(2, 0, &[5_000], b"")]));
     let back = decode(&frame).expect("a frame");
     let is_slice = |n: usize| frame.as_ptr_range().contains(&of(&back.envelopes[n]).entries[0].data.as_ptr());
@@ -60,7 +60,7 @@ fn every_changed_byte_is_noticed() {
 }
 
 #[test]
-fn what_a_node_says_to_itself_is_refused() {
+fn local_message_types_are_rejected() {
     for own in [MessageType::MsgHup, MessageType::MsgPropose, MessageType::MsgSnapStatus, MessageType::MsgCheckQuorum] {
         let mut envelope = some(1, 0, &[], b"");
         change(&mut envelope).set_msg_type(own);
@@ -69,7 +69,7 @@ fn what_a_node_says_to_itself_is_refused() {
 }
 
 #[test]
-fn entries_follow_each_other() {
+fn entries_must_be_consecutive() {
     let mut gap = some(1, 4, &[1, 1], b"");
     change(&mut gap).entries[1].index = 9;
     assert!(decode(&gather(&encode(LIFE, &[gap]))).is_err());
@@ -79,7 +79,7 @@ fn entries_follow_each_other() {
 }
 
 #[test]
-fn only_appends_have_entries_and_reads_are_known_by_one() {
+fn only_appends_and_read_index_messages_carry_entries() {
     let of = |kind, payloads: &[usize]| {
         let mut envelope = some(1, 4, payloads, b"");
         change(&mut envelope).set_msg_type(kind);
@@ -110,7 +110,7 @@ fn ask(bytes: u32) -> Envelope {
 }
 
 #[test]
-fn snapshots_are_offered_asked_for_and_sent() {
+fn snapshot_messages_round_trip() {
     let end = |done| Envelope { group: GroupId(6), said: Said::End(SnapshotEnd { from: 2, to: 1, number: 0xabcd, done, damaged: !done }) };
     let all = vec![
         offer(70, 8, 0xfeed),
@@ -131,7 +131,7 @@ fn snapshots_are_offered_asked_for_and_sent() {
 }
 
 #[test]
-fn snapshots_that_cannot_be_are_refused() {
+fn invalid_snapshot_messages_are_rejected() {
     let refused = |envelope: Envelope| decode(&gather(&encode(LIFE, &[envelope]))).is_err();
     assert!(refused(offer(0, 8, 1)) && refused(offer(1, 0, 1)) && refused(offer(u64::MAX, 8, 1)), "of no entry");
     assert!(refused(offer(1, 10, 1)), "of a term that is to come");
@@ -141,7 +141,7 @@ fn snapshots_that_cannot_be_are_refused() {
     let mut with_entries = offer(70, 8, 1);
     change(&mut with_entries).entries.push(Entry::default());
     assert!(refused(with_entries));
-    // The length of the data is not believed.
+    // The declared data length is not trusted.
     let mut frame = gather(&encode(LIFE, &[piece(0, 100, 100)])).to_vec();
     frame[HEAD_BYTES + 84] = 99;
     assert!(decode(&around(&frame[HEAD_BYTES..], 1)).is_err());
@@ -149,7 +149,7 @@ fn snapshots_that_cannot_be_are_refused() {
     assert!(decode(&around(&frame[HEAD_BYTES..], 1)).is_err());
 }
 
-/// A frame around these bytes whose checksum is right.
+/// Wraps `messages` in a frame with a valid checksum.
 fn around(messages: &[u8], count: u32) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u32_le((HEAD_BYTES - 4 + messages.len()) as u32);
@@ -164,7 +164,7 @@ fn around(messages: &[u8], count: u32) -> Bytes {
 
 proptest! {
     #[test]
-    fn frames_come_back(
+    fn frames_round_trip(
         messages in proptest::collection::vec(
             (any::<u64>(), 0..1_000_000_u64, proptest::collection::vec(0..3000_usize, 0..6), proptest::collection::vec(any::<u8>(), 0..40)),
             0..8,

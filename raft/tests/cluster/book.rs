@@ -1,4 +1,4 @@
-//! What everybody saw and did: a run's memory, outside of its nodes.
+//! History of a run, kept outside the simulated nodes.
 
 use crate::{
     schedule::{GROUPS, Schedule},
@@ -20,10 +20,10 @@ pub(crate) struct Current {
     pub(crate) value: u64,
 }
 
-/// One home of a node that is up.
+/// The log and driver of one log directory on a running node.
 pub(crate) type Home = (Log<SimRt>, Driver<SimRt>);
 
-/// What everybody saw.
+/// Observations of all nodes and clients.
 #[derive(Default)]
 pub(crate) struct Book {
     pub(crate) settings: Settings,
@@ -35,19 +35,19 @@ pub(crate) struct Book {
     values: Cell<u64>,
     pub(crate) homes: RefCell<BTreeMap<(NodeId, u16), Home>>,
     pub(crate) seen: RefCell<BTreeMap<(GroupId, Offset), u64>>,
-    /// The nodes that a group began with, those that are to have it, and who led it when.
+    /// Initial replicas of each group. `wanted` holds the target nodes, and `leaders` the leader of each term.
     pub(crate) first: BTreeMap<GroupId, BTreeMap<NodeId, RaftId>>,
     pub(crate) wanted: RefCell<BTreeMap<GroupId, BTreeSet<NodeId>>>,
     pub(crate) leaders: RefCell<BTreeMap<(GroupId, Term), RaftId>>,
     pub(crate) counters: RefCell<Counters>,
-    /// How many disks a node has had before this one, and how often each home on this one was started.
+    /// Number of disk replacements per node.
     pub(crate) disks: RefCell<BTreeMap<NodeId, u64>>,
-    /// How many replicas of a group a node has had that were damaged, and are to be made anew.
+    /// Number of corrupt replicas marked for rebuild, per group and node.
     pub(crate) renewed: RefCell<BTreeMap<(GroupId, NodeId), u64>>,
     pub(crate) starts: RefCell<BTreeMap<(NodeId, u16), u64>>,
     /// Why a node did not start.
     pub(crate) refused: RefCell<BTreeMap<NodeId, String>>,
-    /// Nobody sends or reads.
+    /// Whether all producers and readers are paused.
     pub(crate) quiet: Cell<bool>,
     marks: RefCell<BTreeMap<&'static str, u64>>,
 }
@@ -62,7 +62,7 @@ impl Book {
         book
     }
 
-    /// One more of what is to be counted.
+    /// Counts one occurrence of a coverage mark.
     pub(crate) fn mark(&self, mark: &'static str) {
         self.add(mark, 1);
     }
@@ -82,25 +82,24 @@ impl Book {
         self.values.get()
     }
 
-    /// A replica's id: of each group a node has one at the most; on another disk it is another replica, since it knows nothing of what the one before
-    /// has promised; and so it is when it was damaged.
+    /// Returns the id of a node's only replica of a group. The id changes after a disk replacement or corruption, because the new replica has lost the old one's votes and acknowledgements.
     pub(crate) fn replica(&self, group: GroupId, node: NodeId) -> RaftId {
         let disks = self.disks.borrow().get(&node).copied().unwrap_or(0);
         let renewed = self.renewed.borrow().get(&(group, node)).copied().unwrap_or(0);
         group.0 * 10_000 + node.0 * 100 + disks + renewed
     }
 
-    /// The home of a group, the same on all nodes.
+    /// Returns a group's log directory number, which is the same on all nodes.
     pub(crate) fn home_of(&self, group: GroupId) -> u16 {
         (group.0 % u64::from(self.settings.homes)) as u16
     }
 
-    /// The groups of a home.
+    /// Returns the groups of a log directory.
     pub(crate) fn groups_of(&self, home: u16) -> impl Iterator<Item = GroupId> {
         (1..=GROUPS).map(GroupId).filter(move |group| self.home_of(*group) == home)
     }
 
-    /// Where a group lives on a node, if that is up.
+    /// Returns a group's log directory on a node, if the node is up.
     pub(crate) fn home(&self, node: NodeId, group: GroupId) -> Option<Home> {
         self.homes.borrow().get(&(node, self.home_of(group))).cloned()
     }
@@ -110,7 +109,7 @@ impl Book {
         *self.current.borrow_mut().entry(group).or_insert_with(next)
     }
 
-    /// The idempotent producer goes on to its next batch.
+    /// Advances the idempotent producer to its next batch.
     pub(crate) fn next(&self, group: GroupId, sequence: i32) {
         let value = self.value();
         self.current.borrow_mut().insert(group, Current { sequence, value });

@@ -1,4 +1,4 @@
-//! What must hold in the end: all is well again, all replicas are equal, all that was acknowledged is there, groups come to rest.
+//! Final checks: the healed cluster recovers, replicas converge, all acknowledged writes are present, and groups quiesce.
 
 use crate::{book::Home, cluster::Cluster, load::value_of, schedule::GROUPS};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-/// So long all snapshots may take in the end, in tenths of a second.
+/// Time limit for the final snapshot transfers, in tenths of a second.
 const SNAPSHOTS_MAX: usize = 6_000;
 
 fn groups() -> impl Iterator<Item = GroupId> {
@@ -19,7 +19,7 @@ fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 impl Cluster {
-    /// All is well again: until all replicas have all, and something new.
+    /// Heals all faults and runs until new writes succeed and all replicas converge.
     pub(crate) fn heal(&self) {
         self.sim.set_faults(FaultPlan::none());
         self.mend();
@@ -37,7 +37,7 @@ impl Cluster {
             if self.book.quiet.get() && self.is_equal() {
                 return self.rest();
             }
-            // At 64 KiB a second snapshots of some megabytes take their time.
+            // Snapshots of a few megabytes are slow at 64 KiB/s, so sent chunks count as progress.
             let sent = self.book.homes.borrow().values().map(|(_, driver)| driver.counters().snapshot_pieces).sum();
             idle = if sent == pieces { idle + 1 } else { 0 };
             pieces = sent;
@@ -48,7 +48,7 @@ impl Cluster {
         panic!("the cluster takes no writes or is not equal a minute after everything was healed:\n{}", self.describe());
     }
 
-    /// How all replicas stand, for whoever looks for what went wrong.
+    /// Describes the state of all replicas, for failure messages.
     pub(crate) fn describe(&self) -> String {
         let homes = self.book.homes.borrow();
         let one = |node: NodeId, group: GroupId, (log, driver): &Home| {
@@ -68,7 +68,7 @@ impl Cluster {
         all.collect::<Vec<String>>().join("\n")
     }
 
-    /// How the replicas stand that groups are to have.
+    /// Returns the status of each group's target replicas.
     fn stands(&self) -> Vec<(GroupId, NodeId, Status)> {
         let wanted = self.book.wanted.borrow();
         let of = |group: GroupId| {
@@ -78,7 +78,7 @@ impl Cluster {
         groups().flat_map(of).collect()
     }
 
-    /// Nobody asks anything any more: all groups come to rest, and say nothing.
+    /// Checks that all groups quiesce and stop sending messages once the clients are paused.
     fn rest(&self) {
         let rests = || self.stands().iter().all(|(_, _, status)| status.quiet);
         if !(0..300).any(|_| {
@@ -87,10 +87,10 @@ impl Cluster {
         }) {
             panic!("groups do not come to rest: {:?}\n{}", self.stands(), self.describe());
         }
-        // Those that are no members any more may still ask for votes.
+        // In larger clusters, removed replicas may still request votes.
         if self.nodes.len() == 3 {
             let said = || self.book.homes.borrow().values().map(|(_, driver)| driver.counters().messages).sum::<u64>();
-            // What was on its way for long may still come, and wakes who hears it.
+            // A long-delayed message may still arrive and wake its recipient.
             let is_silent = (0..5).any(|_| {
                 let before = said();
                 self.run_for(Duration::from_secs(5));
@@ -122,7 +122,7 @@ impl Cluster {
         })
     }
 
-    /// What a node has of a group, as readers see it, and where that begins.
+    /// Returns the log start offset and the readable batches of a node's replica.
     fn read(&self, node: NodeId, group: GroupId) -> (Offset, Vec<Bytes>) {
         let (log, _) = self.book.home(node, group).unwrap();
         let read = async move {
@@ -144,7 +144,7 @@ impl Cluster {
                 self.book.acked.borrow().iter().filter(|(g, ..)| *g == group).map(|(_, offset, value)| (*offset, *value)).collect();
             let members = self.book.wanted.borrow()[&group].clone();
             let all: Vec<(Offset, Vec<Bytes>)> = members.iter().map(|node| self.read(*node, group)).collect();
-            // Each has trimmed as it liked: what is behind that is the same.
+            // Replicas trim independently, so compare from the highest log start offset.
             let begin = all.iter().map(|(start, _)| *start).max().unwrap();
             let common = |(_, batches): &(Offset, Vec<Bytes>)| -> Vec<Bytes> {
                 batches.iter().filter(|b| Header::parse(b).unwrap().base_offset >= begin.0).cloned().collect()

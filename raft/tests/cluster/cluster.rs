@@ -16,18 +16,18 @@ use std::{
     time::Duration,
 };
 
-/// What a disk that fails says.
+/// Error texts of a failing disk.
 const FAILED: [&str; 2] = ["os error 5", "os error 30"];
 
 pub(crate) struct Cluster {
     pub(crate) sim: Sim,
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) book: Rc<Book>,
-    /// Whose disk does not hold what it was given.
+    /// The node whose disk is corrupt.
     pub(crate) damaged: Cell<Option<NodeId>>,
-    /// Who must not be started for now.
+    /// The node that must stay down for now.
     pub(crate) held: Cell<Option<NodeId>>,
-    /// Whose disk was told to fail at something.
+    /// Nodes with an injected disk error.
     failing: RefCell<BTreeSet<NodeId>>,
 }
 
@@ -60,7 +60,7 @@ impl Cluster {
         }
     }
 
-    /// A node that is down, or was just now, has nothing to say any more.
+    /// Unregisters a stopped node and collects its counters.
     pub(crate) fn down(&self, node: NodeId) {
         for home in 0..self.book.settings.homes {
             if let Some((_, driver)) = self.book.homes.borrow_mut().remove(&(node, home)) {
@@ -74,7 +74,7 @@ impl Cluster {
         self.down(node);
     }
 
-    /// Starts a node that is down, unless its disk keeps it from that.
+    /// Starts a stopped node, unless its disk prevents that.
     pub(crate) fn up(&self, node: NodeId) {
         if self.sim.node(node).is_up() || self.held.get() == Some(node) {
             return;
@@ -103,13 +103,13 @@ impl Cluster {
         self.nodes.iter().for_each(|node| self.up(*node));
     }
 
-    /// No cut of the power or kill waits for a node's poll.
+    /// Cancels a crash or kill scheduled for one of the node's polls.
     pub(crate) fn disarm(&self, node: NodeId) {
         self.sim.crash_at_poll(node, u64::MAX);
         self.sim.kill_at_poll(node, u64::MAX);
     }
 
-    /// Links and disks are as good as new; what is damaged stays so.
+    /// Clears all link and disk faults. Corrupt data stays corrupt.
     pub(crate) fn mend(&self) {
         self.sim.heal_all();
         self.nodes.iter().for_each(|node| self.sim.node(*node).disk().calm());
@@ -119,7 +119,7 @@ impl Cluster {
         pairs.for_each(|(from, to)| self.sim.cut(from, to));
     }
 
-    /// Something happens.
+    /// Injects a fault.
     pub(crate) fn perform(&self, fault: &Fault) {
         let (sim, mark) = (&self.sim, |mark| self.book.mark(mark));
         let machine = |node: &NodeId| sim.node(*node);

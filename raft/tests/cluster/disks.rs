@@ -1,8 +1,6 @@
-//! Disks that lose, change or forget what they were given, one node's at a time, when all others are whole.
+//! Faults that lose or corrupt disk data, on one node at a time while all others are intact.
 //!
-//! An operator exchanges such a disk, and the node comes back with replicas of new ids: it has forgotten what its replicas have promised. Before that:
-//! a log that finds the damage says so and does not start; one that does not, has all that it had promised, and gives nobody other bytes than were
-//! committed. A node whose disk is older than its last start does not come back on it at all.
+//! An operator replaces such a disk, and the node returns with new replica ids because it has lost its votes and acknowledgements. Until then, a log that detects the corruption reports it and fails to start. A log that starts still has everything it acknowledged and returns only committed bytes. A node refuses to start on a disk older than its last start.
 
 use crate::{
     book::Home,
@@ -19,16 +17,16 @@ use millpond_runtime::{
 };
 use std::{collections::BTreeMap, path::PathBuf, rc::Rc, time::Duration};
 
-/// What a replica must still know after a start.
+/// Hard state and last index that each replica must retain across a restart.
 type Promises = BTreeMap<GroupId, (HardState, Index)>;
 
-/// How a log over a damaged disk opens.
+/// Result of opening a log on a corrupt disk.
 #[derive(Debug)]
 enum Exam {
     Refused,
-    /// It has forgotten what it had promised.
+    /// The log lost durable state.
     Forgot(String),
-    /// It opens, and some of it cannot be read.
+    /// The log opens but is partly unreadable.
     Unreadable,
     Whole,
 }
@@ -49,7 +47,7 @@ impl Cluster {
         self.book.quiet.set(false);
     }
 
-    /// Exchanges the disk that is damaged, if one is.
+    /// Replaces the corrupt disk, if there is one.
     pub(crate) fn repair(&self, tries: usize) -> bool {
         let Some(node) = self.damaged.get() else { return true };
         let gathered = self.gather(node, tries);
@@ -60,7 +58,7 @@ impl Cluster {
         gathered
     }
 
-    /// As [`Cluster::repair`], but a disk whose damage nobody can find stays.
+    /// Like [`Cluster::repair`], but keeps a disk whose corruption is undetectable.
     pub(crate) fn examine_and_repair(&self, tries: usize) {
         let Some(node) = self.damaged.get() else { return };
         assert!(self.gather(node, tries), "the others are not whole without node {node}, whose disk is damaged:\n{}", self.describe());
@@ -75,7 +73,7 @@ impl Cluster {
         self.book.quiet.set(false);
     }
 
-    /// Waits until all voters but this node have all that there is.
+    /// Waits until all voters except node `but` have the whole log.
     fn gather(&self, but: NodeId, tries: usize) -> bool {
         self.book.quiet.set(true);
         self.mend();
@@ -108,7 +106,7 @@ impl Cluster {
         })
     }
 
-    /// A node comes back with an empty disk, as another replica of all its groups.
+    /// Restarts a node with an empty disk and new replica ids.
     fn replace(&self, node: NodeId) {
         self.book.mark("disks exchanged");
         self.crash(node);
@@ -121,7 +119,7 @@ impl Cluster {
         }
         self.held.set(None);
         if self.sim.halted(node).is_some() {
-            // It was said why; now it is another machine.
+            // Clear the halt reason, which belongs to the old disk.
             self.sim.restart(node);
             self.crash(node);
         }
@@ -169,7 +167,7 @@ impl Cluster {
         done.is_ok()
     }
 
-    /// What the replicas of a node have put on stable media. Nobody asks anything of them now.
+    /// Returns the durable state of a node's replicas. The clients are paused.
     fn promises(&self, node: NodeId) -> Promises {
         let mut promises = Promises::new();
         for group in (1..=GROUPS).map(GroupId).filter(|_| self.sim.node(node).is_up()) {
@@ -183,7 +181,7 @@ impl Cluster {
         promises
     }
 
-    /// Opens the logs of a node that is down, without anybody who would speak for them, looks at all of it, and cuts the power again.
+    /// Opens a stopped node's logs without a driver, checks all data, and crashes the node again.
     fn examine(&self, node: NodeId, promises: &Promises) -> Exam {
         let mut worst = Exam::Whole;
         self.sim.restart(node);
@@ -213,13 +211,13 @@ impl Cluster {
         worst
     }
 
-    /// Whether what no reader gets any more is good, too.
+    /// Returns whether the log verifies, including data that readers can no longer reach.
     fn is_verified(&self, node: NodeId, log: &Log<SimRt>, group: GroupId) -> bool {
         let log = log.clone();
         !self.sim.node(node).is_up() || matches!(self.sim.block_on(node, |_| async move { log.verify(group).await }), Ok(Ok(())))
     }
 
-    /// Whether all of a group can be read. What can be read is what was committed.
+    /// Returns whether the whole group is readable, and asserts that readable batches match the committed ones.
     fn has_no_other_bytes(&self, node: NodeId, log: &Log<SimRt>, group: GroupId) -> bool {
         let Some(state) = log.state(group).filter(|_| self.sim.node(node).is_up()) else { return true };
         let (mut from, end, log) = (state.start_offset, state.high_watermark, log.clone());
@@ -253,7 +251,7 @@ impl Cluster {
         of_group.filter_map(|(_, (_, data))| Some((Header::parse(data).ok()?.base_offset, data.clone()))).collect()
     }
 
-    /// One write lands where it does not belong, and nobody notices at first.
+    /// Injects one silently misdirected write.
     fn misdirect(&self, node: NodeId, segments: bool, blocks: i64, run: Duration) {
         self.disarm(node);
         let disk = self.sim.node(node).disk();
@@ -269,7 +267,7 @@ impl Cluster {
             self.held.set(None);
             return;
         }
-        // Whoever exchanges it waits for the others: what they have not, may be gone.
+        // Wait for the other nodes before replacing the disk: data they lack could be lost.
         assert!(self.gather(node, 600), "the others are not whole without node {node}, whose writes went astray:\n{}", self.describe());
         self.crash(node);
         self.book.mark(match self.examine(node, &Promises::new()) {
@@ -280,7 +278,7 @@ impl Cluster {
         self.replace(node);
     }
 
-    /// A node is given its disk as it was before, or an empty one, as if nothing were wrong with it.
+    /// Silently replaces a node's disk with an older image or an empty disk.
     fn roll_back(&self, node: NodeId, wiped: bool, run: Duration) {
         self.disarm(node);
         self.crash(node);
@@ -307,7 +305,7 @@ impl Cluster {
     }
 }
 
-/// What a log does not know any more, though it was on stable media.
+/// Describes the durable state that a log has lost, if any.
 fn forgot(log: &Log<SimRt>, group: GroupId, (hard, last): &(HardState, Index)) -> Option<String> {
     let Some(now) = log.replica(group) else { return Some(format!("all of group {group}")) };
     let votes = (now.hard.term, now.hard.vote) != (hard.term, hard.vote) && now.hard.term <= hard.term;

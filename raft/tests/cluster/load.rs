@@ -1,4 +1,4 @@
-//! Those who send and read, on every node: they run until their node dies.
+//! Producer and reader tasks, which run on every node until it stops.
 
 use crate::book::{Book, Current};
 use bytes::{Bytes, BytesMut};
@@ -8,7 +8,7 @@ use millpond_raft::{Driver, Lost, ProposeError};
 use millpond_runtime::{GroupId, Offset, Rt, rt::timeout, sim::SimRt};
 use std::{rc::Rc, time::Duration};
 
-/// Those that send one batch after the other without sending any again, per node and group.
+/// Number of non-retrying producers per node and group.
 pub(crate) const PLAIN: u64 = 2;
 
 fn batch(value: u64, fill: usize, producer: Option<Producer>) -> (BytesMut, Header) {
@@ -20,20 +20,20 @@ fn batch(value: u64, fill: usize, producer: Option<Producer>) -> (BytesMut, Head
     (batch, header)
 }
 
-/// What a batch holds.
+/// Returns the test value in a batch.
 pub(crate) fn value_of(batch: &Bytes) -> u64 {
     let records = millpond_batch::records(batch, millpond_batch::DecompressLimits::bytes(1 << 20)).unwrap();
     let record = records.into_iter().next().unwrap().unwrap();
     u64::from_le_bytes(record.key.as_deref().unwrap().try_into().unwrap())
 }
 
-/// A while, longer when nobody is to do anything.
+/// Sleeps for a random time, longer while the clients are paused.
 async fn pause(rt: &SimRt, book: &Book, most_us: u64) {
     let us = rt.rand() % (most_us * book.settings.patience);
     rt.sleep(Duration::from_micros(if book.quiet.get() { 100_000 + us } else { us })).await;
 }
 
-/// Reads now and then: everything that was acknowledged before must be there then.
+/// Reads periodically and checks that all previously acknowledged writes are visible.
 pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>), log: Log<SimRt>, group: GroupId) {
     let (mut before, mut of) = (Offset(0), None);
     loop {
@@ -41,11 +41,11 @@ pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>)
         if book.quiet.get() {
             continue;
         }
-        // One that is made anew begins anew.
+        // A rebuilt replica starts empty.
         if std::mem::replace(&mut of, driver.kept(group)) != of {
             before = Offset(0);
         }
-        // Whatever anybody reads, leader or not, is what it is for ever.
+        // A record read from any replica must never change.
         let end = log.state(group).map_or(Offset(0), |state| state.high_watermark);
         assert!(end >= before, "what can be read of group {group} ends at offset {end}, and ended at {before} before");
         before = end;
@@ -64,7 +64,7 @@ pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>)
     }
 }
 
-/// Sends whatever comes to mind, as long as this replica leads.
+/// Produces random batches while this replica is the leader.
 pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book: Rc<Book>) {
     loop {
         pause(&rt, &book, 40_000).await;
@@ -86,7 +86,7 @@ pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book:
     }
 }
 
-/// Sends the group's current batch until somebody says that it is there.
+/// Resends the group's current batch until it is acknowledged.
 pub(crate) async fn resend(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book: Rc<Book>) {
     loop {
         pause(&rt, &book, 40_000).await;

@@ -1,17 +1,29 @@
-//! A cluster in the simulator: nodes with the production log, driver and links, over disks, clocks and a network that misbehave by the seed.
+//! Cluster simulation: the production log, driver and links on disks, clocks and a network with seeded faults.
 //!
-//! What must hold, whatever happens: a term has one leader; an entry that is committed anywhere is the same everywhere and for ever; what was
-//! acknowledged is there, at its offset, once; a read that asks the leader sees what was acknowledged before it began; a batch of an idempotent
-//! producer that was sent again took effect once; what readers see of a replica never goes back while its node lives, though replicas trim and compact as they
-//! like, so that others need snapshots; a damaged disk is found out or harms nothing; after everything is healed all replicas are equal and the
-//! cluster takes writes again.
+//! Invariants:
+//! - A term has one leader.
+//! - A committed entry is the same on all replicas and never changes.
+//! - An acknowledged write is present exactly once, at its offset.
+//! - A linearizable read sees everything acknowledged before it started.
+//! - A resent batch of an idempotent producer takes effect once.
+//! - A replica's high watermark never goes back while its node is up, although replicas trim and compact independently, which forces snapshots.
+//! - Disk corruption is detected or harmless.
+//! - After healing, all replicas converge and the cluster accepts writes.
 //!
-//! One seed: `SEED=123 cargo test -p millpond-raft --test cluster -- --nocapture`; of its steps some alone: `STEPS=1,4,7`. Many: `SEEDS=5000`, from
-//! `FIRST` on (0), on `JOBS` threads. `TABLE=file` writes the coverage table, `SHRINK=0` leaves a failing schedule as it is. See `docs/simulation.md`.
+//! Run one seed with `SEED=123 cargo test -p millpond-raft --test cluster -- --nocapture`, and select steps with `STEPS=1,4,7`. `SEEDS=5000` runs many, starting at `FIRST` (default 0), on `JOBS` threads. `TABLE=file` writes the coverage table, and `SHRINK=0` disables shrinking. See `docs/simulation.md`.
 //!
-//! In reading order: [`schedule`] what is done and when · [`settings`] how nodes are set up · [`cluster`] the nodes and what a step does to them ·
-//! [`disks`] what is done to disks · [`node`] one life of a node · [`load`] who sends and reads · [`book`] what all of them saw · [`check`] what must hold
-//! in the end · [`many`] runs · [`marks`] what they met · [`shrink`](mod@shrink) fewer steps of what fails.
+//! Modules, in reading order:
+//! - [`schedule`]: faults and their timing
+//! - [`settings`]: node configuration
+//! - [`cluster`]: the nodes and fault injection
+//! - [`disks`]: disk faults
+//! - [`node`]: one incarnation of a node
+//! - [`load`]: producers and readers
+//! - [`history`]: their observations
+//! - [`check`]: final checks
+//! - [`many`]: running schedules
+//! - [`marks`]: coverage
+//! - [`shrink`](mod@shrink): minimizing a failing schedule
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -31,7 +43,7 @@ use many::{Failure, many, run};
 use schedule::Schedule;
 use std::collections::BTreeSet;
 
-/// So many runs may go into shrinking one failure.
+/// Maximum number of runs spent on shrinking one failure.
 const SHRINK_RUNS: u64 = 200;
 
 fn env(name: &str) -> Option<u64> {
@@ -39,7 +51,7 @@ fn env(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_once_and_everywhere() {
+fn acknowledged_writes_are_on_every_replica_exactly_once() {
     if let Some(seed) = env("SEED") {
         return one(seed);
     }
@@ -94,7 +106,7 @@ fn print(schedule: &Schedule) {
     }
 }
 
-/// Shrinks a schedule that fails, and says how to run what is left.
+/// Shrinks a failing schedule and prints the command that reproduces it.
 fn explain(schedule: &Schedule, failure: &Failure) {
     let (least, failure, runs) = shrink::shrink(schedule, failure, env("SHRINK").unwrap_or(SHRINK_RUNS) as usize);
     println!("{} of {} steps are enough, found in {runs} runs:", least.steps.len(), schedule.steps.len());

@@ -1,4 +1,4 @@
-//! Runs: one, and many side by side.
+//! Runs one schedule, or many in parallel.
 
 use crate::{cluster::Cluster, marks, schedule::Schedule};
 use std::{
@@ -12,12 +12,12 @@ use std::{
     time::Duration,
 };
 
-/// Of so many seeds one is run twice.
+/// One in this many seeds is run twice to check determinism.
 const TWICE_ONE_IN: u64 = 50;
-/// So many failures end a run of many seeds.
+/// Number of failures after which no further seeds are run.
 const FAILURES_MAX: usize = 3;
 
-/// How a run went.
+/// Result of a successful run.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub(crate) marks: BTreeMap<&'static str, u64>,
@@ -28,7 +28,7 @@ pub(crate) struct Outcome {
 /// The first panic of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
-    /// The place in the source, which tells one kind from another.
+    /// Source location, which identifies the kind of failure.
     pub(crate) at: String,
     pub(crate) message: String,
 }
@@ -38,7 +38,7 @@ thread_local! {
     static FAILED: RefCell<Option<Failure>> = const { RefCell::new(None) };
 }
 
-/// Keeps the first panic of a run instead of printing it: several run side by side, and shrinking fails on purpose.
+/// Captures the first panic of a run instead of printing it, because runs are parallel and shrinking fails on purpose.
 fn keep_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -74,14 +74,14 @@ pub(crate) fn run(schedule: &Schedule) -> Result<Outcome, Failure> {
     outcome.map_err(|_| FAILED.take().expect("a panic was kept"))
 }
 
-/// What many runs met.
+/// Aggregated results of many runs.
 #[derive(Debug, Default)]
 pub(crate) struct Sum {
     pub(crate) first: u64,
     pub(crate) seeds: u64,
-    /// Times, and the number of runs.
+    /// Total occurrences and number of runs, per mark.
     pub(crate) marks: BTreeMap<&'static str, (u64, u64)>,
-    /// Runs by nodes and homes.
+    /// Number of runs by node count and log directory count.
     pub(crate) shapes: BTreeMap<(usize, u16), u64>,
     pub(crate) elapsed: Duration,
     pub(crate) failures: BTreeMap<u64, Failure>,
@@ -104,7 +104,7 @@ impl Sum {
     }
 }
 
-/// Runs many seeds on some threads, and some of them twice. The sum does not depend on who ran what.
+/// Runs many seeds on `jobs` threads, some of them twice. The summary does not depend on thread scheduling.
 #[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own; progress is about the real time")]
 pub(crate) fn many(first: u64, seeds: u64, jobs: usize) -> Sum {
     let sum = Mutex::new(Sum { first, ..Sum::default() });

@@ -1,9 +1,9 @@
-//! What is counted: what never happens in a run of many seeds is not tested.
+//! Coverage marks: an event that never occurs across many seeds is not tested.
 
 use crate::{cluster::Cluster, many::Sum};
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// What must have happened in a run of at least so many seeds: ten times as many as meet it once.
+/// Each mark with the number of seeds within which it must occur: ten times the number that typically reaches it once.
 pub(crate) const MARKS: &[(&str, u64)] = &[
     ("bits changed in journals", 100),
     ("bits changed in segments", 100),
@@ -79,7 +79,7 @@ pub(crate) const MARKS: &[(&str, u64)] = &[
     ("writes that landed elsewhere", 100),
 ];
 
-/// What the simulator counts, by the names that people read.
+/// Maps the simulator's counters to mark names.
 const SIMULATED: &[(&str, &str)] = &[
     ("both_names_kept", "renames of which a power cut kept both names"),
     ("conn_reset", "connections reset"),
@@ -107,7 +107,7 @@ const SIMULATED: &[(&str, &str)] = &[
     ("write_error", "writes that failed"),
 ];
 
-/// All that was counted in a run.
+/// Returns all marks counted in a run.
 pub(crate) fn of(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
     let book = &cluster.book;
     let counters = *book.counters.borrow();
@@ -132,7 +132,7 @@ pub(crate) fn of(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
     book.marks()
 }
 
-/// Marks that a run of so many seeds should have met.
+/// Returns the marks that should have occurred in this many seeds but did not.
 pub(crate) fn missing(sum: &Sum) -> Vec<&'static str> {
     let never = |(mark, within): &&(&'static str, u64)| sum.seeds >= *within && !sum.marks.contains_key(mark);
     MARKS.iter().filter(never).map(|(mark, _)| *mark).collect()
@@ -161,7 +161,7 @@ pub(crate) fn table(sum: &Sum) -> String {
     out
 }
 
-/// Puts the table between its markers in a text that has them, or in the place of it all.
+/// Inserts the table between the markers in `text`, or returns only the table if there are none.
 pub(crate) fn into_text(text: &str, table: &str) -> String {
     const BEGIN: &str = "<!-- table: written by the run -->";
     const END: &str = "<!-- end of table -->";

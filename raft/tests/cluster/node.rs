@@ -1,4 +1,4 @@
-//! One life of one home of a node: its log, its driver, its links, and those who ask something of it.
+//! One incarnation of one core of a node: its log, driver, links and clients.
 
 use crate::{
     book::Book,
@@ -17,10 +17,10 @@ use std::{
 };
 
 const CLUSTER: u64 = 7;
-/// Of home 0; the others' follow it.
+/// Port of log directory 0; the others use the following ports.
 pub(crate) const PORT: u16 = 9000;
 
-/// Which home, and where all nodes have theirs of this number.
+/// A log directory of a node, with its address and those of its counterparts on other nodes.
 #[derive(Clone)]
 pub(crate) struct Place {
     pub(crate) node: NodeId,
@@ -29,7 +29,7 @@ pub(crate) struct Place {
     pub(crate) at: SocketAddr,
 }
 
-/// The log of a home.
+/// Opens the log in a log directory.
 pub(crate) async fn open_log(rt: &SimRt, book: &Book, home: u16) -> Result<Log<SimRt>, String> {
     let config = LogConfig { home, ..book.settings.log.clone() };
     let opened = Log::open(rt.clone(), PathBuf::from(format!("/data/core-{home:02}")), config).await;
@@ -50,8 +50,7 @@ pub(crate) async fn live(rt: SimRt, place: Place, book: Rc<Book>) {
     }
 }
 
-/// Notes on the disk that there is one more start, before anything else is done, and refuses a disk that knows of fewer than there were: an old one,
-/// which has forgotten what its replicas promised since.
+/// Increments the start counter on disk before anything else runs. Rejects a disk whose counter is behind, because it has lost later votes and acknowledgements.
 async fn count_start(rt: &SimRt, book: &Book, place: &Place) -> Result<(), String> {
     let error = |error: IoError| error.to_string();
     let dir = PathBuf::from(format!("/data/starts-{:02}", place.home));
@@ -111,7 +110,7 @@ async fn serve(rt: SimRt, place: Place, book: Rc<Book>, log: Log<SimRt>) {
         let Ok(conn) = listener.accept().await else { continue };
         let driver = driver.clone();
         rt.spawn("peer", Share::Serve, async move {
-            // A connection that breaks is nothing to speak of.
+            // Broken connections are expected.
             let (mut read, mut write) = conn.split();
             let of = |wanted: &Greeting| (wanted.home == u32::from(home)).then(|| driver.clone());
             let _ = accept(&mut read, async |welcome| write.send(&[welcome]).await, BytesMut::new(), (CLUSTER, me), of).await;
@@ -119,8 +118,7 @@ async fn serve(rt: SimRt, place: Place, book: Rc<Book>, log: Log<SimRt>) {
     }
 }
 
-/// Makes the replicas that this node is to have, moves those of groups that it leads to nodes that are to have them, and looks whether
-/// anybody else leads in the same term.
+/// Creates this node's replicas, moves the groups it leads to their target nodes, and checks that each term has one leader.
 async fn look_after((rt, driver, book): (SimRt, Driver<SimRt>, Rc<Book>), log: Log<SimRt>, (me, home): (NodeId, u16)) {
     loop {
         rt.sleep(Duration::from_millis(20)).await;
@@ -129,7 +127,7 @@ async fn look_after((rt, driver, book): (SimRt, Driver<SimRt>, Rc<Book>), log: L
             if log.replica(group).is_none() && (first.contains_key(&me) || wanted.contains(&me)) {
                 let all = first.iter().map(|(node, id)| (*id, *node)).collect();
                 match driver.create(group, book.settings.group.clone(), &Membership::first(book.replica(group, me), all)) {
-                    // What was here of a damaged one goes first, and a small journal may be full.
+                    // A corrupt predecessor may still be being deleted, and a small journal may be full.
                     Ok(()) | Err(LogError::Dropping { .. } | LogError::Full { .. } | LogError::DiskFull { .. }) => {}
                     Err(error) => panic!("a replica of group {group} cannot be made: {error}"),
                 }
@@ -138,7 +136,7 @@ async fn look_after((rt, driver, book): (SimRt, Driver<SimRt>, Rc<Book>), log: L
             let once_in = book.settings.trim_once_in;
             if let Some(state) = log.state(group).filter(|_| once_in > 0 && !book.quiet.get() && rt.rand().is_multiple_of(once_in)) {
                 let retained = state.high_watermark.0.saturating_sub(state.start_offset.0);
-                // Without room it is tried again.
+                // Retried later if the log has no capacity.
                 let _ = log.trim(group, Offset(state.start_offset.0 + rt.rand() % (retained + 1)));
             }
             let Some(status) = driver.status(group).filter(|status| status.leads) else { continue };
@@ -149,8 +147,7 @@ async fn look_after((rt, driver, book): (SimRt, Driver<SimRt>, Rc<Book>), log: L
     }
 }
 
-/// A replica that takes no part any more is made anew, as the catalog would have it: another one is wanted in its place, and once the others call that, what is
-/// left of the old one goes.
+/// Rebuilds a broken replica as the catalog would: assigns a new replica id, and drops the old data once a peer addresses that id.
 fn renew(driver: &Driver<SimRt>, log: &Log<SimRt>, book: &Book, (group, me): (GroupId, NodeId), wanted: usize) {
     let (Some(_), Some(old)) = (driver.broken(group), driver.kept(group)) else { return };
     let new = book.replica(group, me);
@@ -163,7 +160,7 @@ fn renew(driver: &Driver<SimRt>, log: &Log<SimRt>, book: &Book, (group, me): (Gr
     }
 }
 
-/// Brings a group a step nearer to the nodes that are to have it: learners first, then all voters at once.
+/// Moves a group one step towards its target nodes: learners first, then all voters at once.
 fn rearrange(driver: &Driver<SimRt>, book: &Book, group: GroupId, wanted: &BTreeSet<NodeId>) {
     let (Some(members), Some(matched)) = (driver.members(group), driver.matched(group)) else { return };
     let (voters, learners) = (&members.conf.voters, &members.conf.learners);
@@ -173,7 +170,7 @@ fn rearrange(driver: &Driver<SimRt>, book: &Book, group: GroupId, wanted: &BTree
     let changes: Vec<Change> = if let Some(node) = missing.iter().find(|node| !learners.contains(&book.replica(group, **node))) {
         vec![Change::AddLearner(book.replica(group, *node), *node)]
     } else if missing.iter().all(|node| near(&book.replica(group, *node))) {
-        // Also one that was to become a voter, and whose disk was exchanged before it could.
+        // Includes a learner whose disk was replaced before its promotion.
         let gone = voters.iter().chain(learners).filter(|id| !wanted.iter().any(|node| book.replica(group, *node) == **id));
         let come = missing.iter().map(|node| Change::AddVoter(book.replica(group, *node), *node));
         come.chain(gone.map(|id| Change::Remove(*id))).collect()

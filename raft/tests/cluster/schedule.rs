@@ -1,4 +1,4 @@
-//! What is done to a cluster, and when: all of it is drawn from the seed before anything runs, so that steps can be left out.
+//! Fault schedules. The whole schedule is generated from the seed in advance, so that steps can be omitted.
 
 use crate::settings::Settings;
 use millpond_runtime::{CoreId, GroupId, NodeId, sim::Draw};
@@ -9,19 +9,19 @@ use std::{
 
 pub(crate) const GROUPS: u64 = 2;
 
-/// Something that happens to a cluster.
+/// A fault or operator action.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     Crash(NodeId),
     Kill(NodeId),
-    /// The power goes after so many polls: at any await.
+    /// Power loss after this many polls, at an arbitrary await point.
     CrashAtPoll(NodeId, u64),
     KillAtPoll(NodeId, u64),
-    /// The power of a node goes and comes again, then that of the next one.
+    /// Power-cycles the nodes one after another.
     PowerAgain(Vec<(NodeId, Duration)>),
     CutOneWay(NodeId, NodeId),
     CutBoth(NodeId, NodeId),
-    /// From all others: it is not heard, it hears nothing, or both.
+    /// Cuts a node's incoming links (`deaf`), outgoing links (`mute`), or both.
     Isolate {
         node: NodeId,
         deaf: bool,
@@ -30,7 +30,7 @@ pub(crate) enum Fault {
     Clog(NodeId, NodeId, Duration),
     SlowLink(NodeId, NodeId, u64),
     Reset(NodeId, NodeId),
-    /// All links and all disks are as good as new.
+    /// Clears all link and disk faults.
     Mend,
     Pause(NodeId, CoreId, Duration),
     SlowDisk(NodeId, u64),
@@ -40,11 +40,11 @@ pub(crate) enum Fault {
         sync: bool,
     },
     JumpClock(NodeId, i64),
-    /// Nobody sends or reads, or everybody again.
+    /// Pauses or resumes all clients.
     Quiet(bool),
     Want(GroupId, BTreeSet<NodeId>),
     Transfer(GroupId, NodeId),
-    /// Whoever is down starts.
+    /// Starts all stopped nodes.
     UpAll,
     Exchange(NodeId),
     Rot(NodeId, Rot),
@@ -54,7 +54,7 @@ pub(crate) enum Fault {
         blocks: i64,
         run: Duration,
     },
-    /// The disk as it was this long ago, or an empty one, takes the place of the disk.
+    /// Replaces the disk with its image from `run` ago, or with an empty one.
     Rollback {
         node: NodeId,
         wiped: bool,
@@ -62,14 +62,14 @@ pub(crate) enum Fault {
     },
 }
 
-/// Where a disk rots: each number is taken modulo what there is.
+/// Location of a disk corruption. Numbers are taken modulo the file count and file length.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rot {
     pub(crate) segments: bool,
     pub(crate) file: u64,
     pub(crate) at: u64,
     pub(crate) mask: u8,
-    /// The sector cannot be read, rather than that a bit is another.
+    /// Whether the sector becomes unreadable instead of having a bit flipped.
     pub(crate) unreadable: bool,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Schedule {
     pub(crate) settings: Settings,
     /// The nodes that groups begin with.
     pub(crate) first: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// Each with the number that it was drawn as.
+    /// The steps, each with its position in the original schedule.
     pub(crate) steps: Vec<(usize, Step)>,
 }
 
@@ -100,7 +100,7 @@ impl Schedule {
         let count = 10 + draw.below(30) as usize;
         let mut quiet = false;
         let steps = (0..count).map(|number| {
-            // Half of them before anybody could have found out about the last one and elected another leader.
+            // Half of the faults occur before the cluster can detect the previous one and elect a leader.
             let wait = Duration::from_millis(20 + if draw.one_in(2) { draw.below(400) } else { draw.below(1_500) });
             (number, Step { wait, what: fault(&nodes, settings.homes, &mut quiet, &mut draw) })
         });
@@ -108,7 +108,7 @@ impl Schedule {
         Self { seed, nodes, settings, first, steps }
     }
 
-    /// The same with these steps alone.
+    /// Returns the schedule with only the given steps.
     pub(crate) fn with(&self, kept: &[usize]) -> Self {
         let steps = self.steps.iter().filter(|(number, _)| kept.contains(number)).cloned().collect();
         Self { steps, ..self.clone() }
@@ -127,7 +127,7 @@ fn some(nodes: &[NodeId], draw: &mut Draw) -> BTreeSet<NodeId> {
 
 fn fault(nodes: &[NodeId], homes: u16, quiet: &mut bool, draw: &mut Draw) -> Fault {
     let (node, other) = (draw.any(nodes), draw.any(nodes));
-    // Of two there are always two.
+    // The two nodes must differ.
     let other = if node == other { nodes[(node.0 as usize) % nodes.len()] } else { other };
     let group = GroupId(1 + draw.below(GROUPS));
     match draw.below(34) {
@@ -144,7 +144,7 @@ fn fault(nodes: &[NodeId], homes: u16, quiet: &mut bool, draw: &mut Draw) -> Fau
         13 => Fault::Pause(node, CoreId(draw.below(u64::from(homes)) as u16), Duration::from_millis(draw.below(3_000))),
         14 => Fault::Reset(node, other),
         15 | 16 => Fault::Want(group, some(nodes, draw)),
-        // While they elect.
+        // Timed to hit elections.
         17 => Fault::PowerAgain((0..3 + draw.below(6)).map(|_| (draw.any(nodes), Duration::from_millis(draw.below(700)))).collect()),
         18 => Fault::Exchange(node),
         19..=21 => {
@@ -163,7 +163,7 @@ fn fault(nodes: &[NodeId], homes: u16, quiet: &mut bool, draw: &mut Draw) -> Fau
     }
 }
 
-/// A disk that does not keep what it was given.
+/// Generates a corruption or a misdirected write.
 fn disk(node: NodeId, draw: &mut Draw) -> Fault {
     let segments = draw.one_in(2);
     if draw.one_in(4) {

@@ -10,16 +10,16 @@ pub(crate) struct Settings {
     pub(crate) log: LogConfig,
     pub(crate) raft: RaftConfig,
     pub(crate) group: GroupConfig,
-    /// Homes of each node: each is a log of its own, with a driver and links of its own, on a core of its own.
+    /// Log directories per node, each with its own log, driver, links and core.
     pub(crate) homes: u16,
-    /// Whoever sends or reads waits up to so many times the shortest pause in between.
+    /// Multiplier for the pause between client operations.
     pub(crate) patience: u64,
-    /// A replica trims its log once in so many times that it is looked at; 0 never.
+    /// A replica trims its log in one of this many reconcile rounds; 0 means never.
     pub(crate) trim_once_in: u64,
 }
 
 impl Settings {
-    /// Little memory and few files as often as not, so that followers lack what their leader has in segments alone.
+    /// Generates settings, often with little memory and few files, so that followers must catch up from segments.
     pub(crate) fn draw(draw: &mut Draw) -> Self {
         let log = LogConfig {
             journal_file_bytes: 512 << 10,
@@ -49,9 +49,9 @@ impl Settings {
             snapshot_patience_ticks: 40 + draw.below(60) as usize,
             ..RaftConfig::default()
         };
-        // Not drawn, so that the rest of a schedule stays as it was.
+        // Derived from the seed, so that the remaining random draws are unaffected.
         let raft = RaftConfig { prompt_below: if raft.seed.is_multiple_of(4) { 16 } else { 0 }, ..raft };
-        // Clocks in the simulator run wrong by up to 5 hundredths either way.
+        // Simulated clocks drift by up to 5% in either direction.
         let raft = RaftConfig { lease_drift_percent: raft.seed.is_multiple_of(3).then_some(11), ..raft };
         // Small logs are flushed for their age as often as for their size.
         let segment_ms = if raft.seed.is_multiple_of(2) { 300 } else { GroupConfig::default().segment_ms };

@@ -21,7 +21,7 @@ pub(crate) fn shrink(schedule: &Schedule, failure: &Failure, runs_max: usize) ->
     (least, failure, runs)
 }
 
-/// Leaves out as many numbers as `fails` allows, half of them at once at first and single ones in the end, in so many tries at most.
+/// Removes as many numbers as `fails` allows, halving the span down to single numbers, in at most `tries_max` tries.
 fn leave_out(mut kept: Vec<usize>, tries_max: usize, mut fails: impl FnMut(&[usize]) -> bool) -> Vec<usize> {
     let (mut tries, mut len) = (0, kept.len());
     while len > 0 {
@@ -38,7 +38,7 @@ fn leave_out(mut kept: Vec<usize>, tries_max: usize, mut fails: impl FnMut(&[usi
                 from += len;
             }
         }
-        // What could not go before may go now.
+        // After a removal, steps that were needed before may have become removable.
         if kept.len() == before || len > 1 {
             len /= 2;
         }
@@ -47,7 +47,7 @@ fn leave_out(mut kept: Vec<usize>, tries_max: usize, mut fails: impl FnMut(&[usi
 }
 
 #[test]
-fn what_a_failure_needs_is_what_stays() {
+fn shrinking_keeps_only_required_steps() {
     let needs = |needed: &'static [usize]| move |kept: &[usize]| needed.iter().all(|n| kept.contains(n));
     for needed in [&[][..], &[0], &[39], &[3, 17], &[0, 1, 2, 30], &[5, 11, 23, 24, 38]] {
         assert_eq!(leave_out((0..40).collect(), 200, needs(needed)), needed);

@@ -1,5 +1,4 @@
-//! Three nodes of production code in the simulator, each with replicas of the same groups: what the tests of one matter share. Those under all faults are
-//! in `cluster`.
+//! Shared fixture: three simulated nodes running production code, with replicas of the same groups. Tests under all faults are in `cluster`.
 #![allow(dead_code, reason = "each test uses what it needs")]
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -31,7 +30,7 @@ pub(crate) fn batch(value: &[u8]) -> BytesMut {
 /// How a node is set up.
 #[derive(Clone)]
 pub(crate) struct Setup {
-    /// Groups 1 to this one.
+    /// Number of groups, with ids from 1.
     pub(crate) groups: u64,
     pub(crate) log: LogConfig,
     pub(crate) raft: RaftConfig,
@@ -46,7 +45,7 @@ impl Default for Setup {
 }
 
 impl Setup {
-    /// Begins a life of a node; `ready` gets what it has once others can reach it.
+    /// Starts a node. `ready` receives its log and driver once it is reachable.
     pub(crate) fn boot(&self, sim: &Sim, me: NodeId, ready: impl FnOnce(Log<SimRt>, Driver<SimRt>) + 'static) {
         let at = |node: NodeId| sim.node(node).addr(PORT);
         let peers = NODES.into_iter().filter(|node| *node != me).map(|node| (node, at(node))).collect();
@@ -81,7 +80,7 @@ impl Setup {
             let Ok(conn) = listener.accept().await else { continue };
             let driver = driver.clone();
             rt.spawn("peer", Share::Serve, async move {
-                // A connection that breaks is nothing to speak of.
+                // Broken connections are expected.
                 let (mut read, mut write) = conn.split();
                 let _ = accept(&mut read, async |welcome| write.send(&[welcome]).await, BytesMut::new(), (7, me), |_| Some(driver.clone()))
                     .await;

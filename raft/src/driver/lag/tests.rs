@@ -12,7 +12,7 @@ fn a_follower_gains_if_less_is_written_than_it_is_sent() {
 }
 
 #[test]
-fn who_is_not_held_back_is_so_until_less_is_written_than_it_was_sent_before() {
+fn follower_stays_unthrottled_until_writes_fall_below_throttled_rate() {
     let mut progress = Progress::default();
     assert!(progress.gains(0, (Index(1), 100), 100, 5_000));
     assert!(!progress.gains(S, (Index(101), 1_000), 1_000, 5_100));
@@ -23,7 +23,7 @@ fn who_is_not_held_back_is_so_until_less_is_written_than_it_was_sent_before() {
 }
 
 #[test]
-fn followers_are_told_apart_and_not_remembered_for_ever() {
+fn followers_are_tracked_separately_and_evicted() {
     let mut progress = Progress::default();
     assert!(progress.gains(0, (Index(1), 10), 10, 1_000) && progress.gains(0, (Index(500), 10), 10, 1_000));
     assert!(!progress.gains(S, (Index(11), 10), 10, 1_100));

@@ -7,7 +7,7 @@ fn versions(oldest: u32, newest: u32) -> Versions {
 }
 
 #[test]
-fn a_greeting_and_a_welcome_come_back_and_changed_ones_do_not() {
+fn handshake_and_reply_round_trip_and_detect_corruption() {
     let bytes = GREETING.encode(versions(2, 7));
     assert_eq!(bytes.len(), GREETING_BYTES);
     assert_eq!(Greeting::decode(&bytes), Ok((GREETING, versions(2, 7))));
@@ -30,7 +30,7 @@ fn a_greeting_and_a_welcome_come_back_and_changed_ones_do_not() {
 }
 
 #[test]
-fn both_speak_the_newest_that_both_know() {
+fn newest_common_version_is_negotiated() {
     let agreed = |theirs, ours| Welcome::new(theirs, ours).agreed(theirs);
     assert_eq!(agreed(versions(3, 3), versions(3, 3)), Ok(3));
     assert_eq!(agreed(versions(3, 4), versions(4, 6)), Ok(4));
@@ -42,7 +42,7 @@ fn both_speak_the_newest_that_both_know() {
 }
 
 #[test]
-fn an_answer_that_makes_no_sense_is_refused() {
+fn invalid_versions_are_rejected() {
     let other = Welcome { version: Some(8), versions: versions(3, 8) };
     assert!(matches!(other.agreed(versions(3, 4)), Err(WireError::Shape(_))));
     for (oldest, newest) in [(0, 3), (4, 3)] {
