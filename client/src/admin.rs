@@ -1,4 +1,4 @@
-//! Topics, offsets, consumer groups, quotas and users.
+//! Administration of topics, offsets, consumer groups, quotas and users.
 
 use crate::{
     client::{Client, Repeat, Tries},
@@ -15,14 +15,14 @@ use millpond_wire::messages::{
 use prost::Message;
 use std::{collections::HashMap, time::Instant};
 
-/// An offset by what it means. Where a time is meant, it is the first record at or after it.
+/// The offset to look up in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
-    /// The first record still there.
+    /// The log start offset.
     Earliest,
-    /// After the last committed record.
+    /// The offset after the last committed record.
     Latest,
-    /// The first record whose timestamp is this or later, in milliseconds since 1970, 0 or more; the end if there is none.
+    /// The first record at or after this timestamp (non-negative, in milliseconds since 1970), or the end offset if there is none.
     Time(i64),
     /// The record with the largest timestamp.
     MaxTimestamp,
@@ -39,7 +39,7 @@ impl OffsetSpec {
     }
 }
 
-/// An offset that was looked up.
+/// Result of an offset lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundOffset {
     /// The offset.
@@ -48,7 +48,7 @@ pub struct FoundOffset {
     pub time_ms: Option<i64>,
 }
 
-/// A new topic. Settings have Kafka's names.
+/// Specification of a topic to create. Settings use Kafka's names.
 ///
 /// ```
 /// use millpond_client::NewTopic;
@@ -64,35 +64,35 @@ impl NewTopic {
         Self(CreateTopic { name: name.into(), ..CreateTopic::default() })
     }
 
-    /// How many partitions.
+    /// Sets the number of partitions.
     #[must_use]
     pub fn partitions(mut self, partitions: u32) -> Self {
         self.0.partitions = partitions;
         self
     }
 
-    /// How many replicas each partition has, on as many nodes. Default: three, or as many as there are nodes.
+    /// Sets the replication factor. Default: 3, or the number of nodes if that is smaller.
     #[must_use]
     pub fn replication(mut self, replication: u32) -> Self {
         self.0.replication = replication;
         self
     }
 
-    /// A setting that differs from the default, such as `retention.ms`.
+    /// Overrides a topic setting, such as `retention.ms`.
     #[must_use]
     pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.0.settings.push(setting(name, value));
         self
     }
 
-    /// A topic that is there already is fine, and left as it is.
+    /// Succeeds without changes if the topic already exists.
     #[must_use]
     pub fn if_not_exists(mut self) -> Self {
         self.0.if_not_exists = true;
         self
     }
 
-    /// Only checks whether it could be created.
+    /// Validates the request without creating the topic.
     #[must_use]
     pub fn dry_run(mut self) -> Self {
         self.0.dry_run = true;
@@ -100,13 +100,13 @@ impl NewTopic {
     }
 }
 
-/// A setting for [`Admin::alter_topic`]; an empty value means back to the default.
+/// Builds a setting for [`Admin::alter_topic`]. An empty value restores the default.
 #[must_use]
 pub fn setting(name: impl Into<String>, value: impl Into<String>) -> Setting {
     Setting { name: name.into(), value: value.into(), is_default: false }
 }
 
-/// Looks after topics, groups and quotas. Made by [`Client::admin`].
+/// Admin client for topics, groups and quotas. Created by [`Client::admin`].
 #[derive(Clone, Debug)]
 pub struct Admin {
     client: Client,
@@ -117,40 +117,43 @@ impl Admin {
         Self { client }
     }
 
-    /// Creates a topic. Returns it as it is, and whether it is new.
+    /// Creates a topic and returns its description and whether it was newly created.
     ///
     /// # Errors
-    /// [`Code::TopicExists`], unless that is fine; or a name or setting that is not allowed.
+    /// [`Code::TopicExists`] unless `if_not_exists` is set, or if the name or a setting is invalid.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<(TopicInfo, bool)> {
         let doing = format!("creating topic {}", topic.0.name);
-        // By its number a topic that an unanswered try has made is told from one that was there.
+        // This id distinguishes a topic created by an attempt whose response was lost from one that already existed.
         let attempt = self.client.backoff().random_number();
         let request = |_, as_of| CreateTopic { as_of, attempt, ..topic.0.clone() };
         let reply: TopicReply = self.by_what_is(&topic.0.name, &doing, Kind::CreateTopic, Repeat::Freely, request).await?;
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
-    /// Changes settings of a topic, or adds partitions: `partitions` is the new number, 0 leaves it. Returns the topic as it is,
-    /// and whether anything changed.
+    /// Changes a topic's settings or adds partitions.
+    ///
+    /// `partitions` is the new partition count; 0 leaves it unchanged. Returns the resulting topic and whether anything changed.
     ///
     /// # Errors
-    /// If it is not there, or the change is not allowed.
+    /// If the topic does not exist or the change is not allowed.
     pub async fn alter_topic(&self, name: &str, settings: Vec<Setting>, partitions: u32) -> Result<(TopicInfo, bool)> {
         self.change_topic(AlterTopic { name: name.into(), settings, partitions, ..AlterTopic::default() }).await
     }
 
-    /// Has this many replicas of each partition of a topic, 1 or more. Returns at once: replicas are made, or go, while the topic is in use.
+    /// Sets a topic's replication factor (at least 1).
+    ///
+    /// Returns immediately. Replicas are added or removed in the background while the topic stays available.
     ///
     /// # Errors
-    /// If it is not there, or there are not so many nodes.
+    /// If the topic does not exist or there are too few nodes.
     pub async fn replicate_topic(&self, name: &str, replication: u32) -> Result<(TopicInfo, bool)> {
         self.change_topic(AlterTopic { name: name.into(), replication, ..AlterTopic::default() }).await
     }
 
-    /// Makes a change of a topic as a whole.
+    /// Applies all changes in `request` to a topic in one operation.
     ///
     /// # Errors
-    /// If it is not there, or the change is not allowed.
+    /// If the topic does not exist or the change is not allowed.
     pub async fn change_topic(&self, request: AlterTopic) -> Result<(TopicInfo, bool)> {
         let name = request.name.clone();
         let doing = format!("altering topic {name}");
@@ -158,26 +161,27 @@ impl Admin {
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
-    /// How the cluster is: its nodes, and partitions that nobody leads or that lack replicas.
+    /// Describes the cluster's nodes and its leaderless or under-replicated partitions.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn describe_cluster(&self) -> Result<DescribeClusterReply> {
         self.client.ask("asking how the cluster is", Kind::DescribeCluster, &DescribeCluster {}, Repeat::Freely).await
     }
 
-    /// Changes what becomes of a node. Returns once the cluster has taken note of it.
+    /// Changes a node's state and returns once the cluster has recorded the change.
     ///
     /// # Errors
-    /// If there is no such node, or it has replicas and is to be removed.
+    /// If the node does not exist, or is to be removed while it still hosts replicas.
     pub async fn alter_node(&self, node_id: u64, change: NodeChange) -> Result<()> {
         let request = AlterNode { node_id, change: change as i32 };
         let _: Done = self.client.ask(&format!("changing node {node_id}"), Kind::AlterNode, &request, Repeat::Freely).await?;
         Ok(())
     }
 
-    /// Has replicas and leaders spread evenly over the nodes, or with `dry_run` only says what would move. They move after the call, while everything is
-    /// in use.
+    /// Spreads replicas and leaders evenly over the nodes.
+    ///
+    /// The moves run online after the call returns. With `dry_run`, only returns the plan.
     ///
     /// # Errors
     /// If the meta group has no leader in time.
@@ -185,10 +189,10 @@ impl Admin {
         self.client.ask("rebalancing", Kind::Rebalance, &Rebalance { dry_run }, Repeat::Freely).await
     }
 
-    /// Deletes a topic and all its records. With `if_exists` a topic that is not there is fine.
+    /// Deletes a topic and all its records. With `if_exists`, a missing topic is not an error.
     ///
     /// # Errors
-    /// [`Code::UnknownTopic`] if it is not there.
+    /// [`Code::UnknownTopic`] if the topic does not exist.
     pub async fn delete_topic(&self, name: &str, if_exists: bool) -> Result<()> {
         let doing = format!("deleting topic {name}");
         let repeat = if if_exists { Repeat::Freely } else { Repeat::IfUnsent };
@@ -197,7 +201,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Asks for something that goes by what is known of a topic's name: its id, or 0, and the epoch of the catalog. Asks anew if that has changed meanwhile.
+    /// Sends a request built from the topic's current id (0 if it does not exist) and the catalog epoch. Retries with fresh metadata if they are outdated.
     async fn by_what_is<Q: Message, A: Message + Default>(
         &self,
         name: &str,
@@ -221,18 +225,18 @@ impl Admin {
         }
     }
 
-    /// All topics, by name; with the system's own if `internal`.
+    /// Lists all topics by name, including internal topics if `internal` is set.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn list_topics(&self, internal: bool) -> Result<Vec<TopicInfo>> {
         Ok(self.client.ask_metadata(Metadata { topics: Vec::new(), internal, rack: String::new() }).await?.topics)
     }
 
-    /// A topic: its settings, and where each partition lives, begins and ends. The endpoints that partitions refer to come with it.
+    /// Returns a topic's settings, the location and offset range of each partition, and the endpoints that the partitions refer to.
     ///
     /// # Errors
-    /// [`Code::UnknownTopic`] if it is not there.
+    /// [`Code::UnknownTopic`] if the topic does not exist.
     pub async fn describe_topic(&self, name: &str) -> Result<(TopicInfo, Vec<millpond_wire::messages::Endpoint>)> {
         let MetadataReply { endpoints, topics, .. } = self.client.metadata(&[name]).await?;
         let doing = format!("describing topic {name}");
@@ -246,15 +250,15 @@ impl Admin {
         }
     }
 
-    /// Looks up offsets, one for each partition asked for, in the same order. Those of transactions that are open count.
+    /// Looks up one offset per requested partition, in request order. Records of open transactions are included.
     ///
     /// # Errors
-    /// If any of them cannot be told.
+    /// If any lookup fails.
     pub async fn list_offsets(&self, topic: &str, partitions: &[(u32, OffsetSpec)]) -> Result<Vec<FoundOffset>> {
         self.list_offsets_by(Isolation::ReadUncommitted, topic, partitions).await
     }
 
-    /// The same for whoever reads by this isolation: with committed records alone, a partition ends before its first transaction that is open.
+    /// Looks up offsets at the given isolation level. With read-committed, a partition ends at its last stable offset.
     ///
     /// # Errors
     /// As [`Admin::list_offsets`].
@@ -269,7 +273,7 @@ impl Admin {
         }
     }
 
-    /// One try, at the owners of the partitions; any server would do, with a hop.
+    /// Makes one lookup attempt. Any server can handle it by forwarding to the partition owners.
     async fn try_list_offsets(
         &self,
         doing: &str,
@@ -278,7 +282,7 @@ impl Admin {
         partitions: &[(u32, OffsetSpec)],
     ) -> Result<Vec<FoundOffset>> {
         let mut found = vec![FoundOffset { offset: 0, time_ms: None }; partitions.len()];
-        // In pieces, since a message has its bounds.
+        // Split into chunks to stay within the message size limit.
         for (n, some) in partitions.chunks(OFFSETS_PER_REQUEST).enumerate() {
             let one = |(partition, spec): &(u32, OffsetSpec)| ListOffset {
                 topic: topic.into(),
@@ -307,12 +311,12 @@ impl Admin {
     /// Looks up the offset of one partition.
     ///
     /// # Errors
-    /// If it cannot be told.
+    /// If the lookup fails.
     pub async fn offset(&self, topic: &str, partition: u32, spec: OffsetSpec) -> Result<FoundOffset> {
         Ok(self.list_offsets(topic, &[(partition, spec)]).await?.remove(0))
     }
 
-    /// Deletes the records of a partition below the offset `before`, and returns the first offset still there.
+    /// Deletes a partition's records below offset `before` and returns the new log start offset.
     ///
     /// # Errors
     /// If there is no such partition, or the offset is past the end.
@@ -323,38 +327,38 @@ impl Admin {
         Ok(reply.start_offset)
     }
 
-    /// All consumer groups.
+    /// Lists all consumer groups.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
         let reply: ListGroupsReply = self.client.ask("listing groups", Kind::ListGroups, &ListGroups {}, Repeat::Freely).await?;
         Ok(reply.groups)
     }
 
-    /// A consumer group: members, what they own, positions and ends of partitions.
+    /// Describes a consumer group: members, assignments, committed offsets and partition end offsets.
     ///
     /// # Errors
-    /// [`Code::UnknownGroup`] if it is not there.
+    /// [`Code::UnknownGroup`] if the group does not exist.
     pub async fn describe_group(&self, group: &str) -> Result<DescribeGroupReply> {
         let request = DescribeGroup { group: group.into() };
         self.client.ask(&format!("describing group {group}"), Kind::DescribeGroup, &request, Repeat::Freely).await
     }
 
-    /// Deletes a consumer group without members, and its positions.
+    /// Deletes an empty consumer group and its committed offsets.
     ///
     /// # Errors
-    /// If it is not there or has members.
+    /// If the group does not exist or has members.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let request = DeleteGroup { group: group.into() };
         let _: Done = self.client.ask(&format!("deleting group {group}"), Kind::DeleteGroup, &request, Repeat::IfUnsent).await?;
         Ok(())
     }
 
-    /// The committed positions of a group: (topic, partition) → next offset to read.
+    /// Returns a group's committed offsets: (topic, partition) → next offset to read.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn positions(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
         let request = FetchOffsets { group: group.into(), partitions: Vec::new() };
         let doing = format!("fetching positions of group {group}");
@@ -362,61 +366,61 @@ impl Admin {
         Ok(reply.positions.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
 
-    /// Sets positions of a group that has no members: where its consumers will go on.
+    /// Sets the committed offsets of a group that has no members.
     ///
     /// # Errors
-    /// If the group has members, or a partition is not there. Positions before the failing piece of a large commit are kept.
+    /// If the group has members or a partition does not exist. A large commit is sent in chunks, and chunks before the failing one stay committed.
     pub async fn commit_positions(&self, group: &str, positions: Vec<Position>) -> Result<()> {
         commit(&self.client, group, "", 0, &positions).await
     }
 
-    /// All quotas, by client id; the empty one is the default for all.
+    /// Lists all quotas by client id. The empty id holds the default quota.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn list_quotas(&self) -> Result<Vec<AlterQuota>> {
         let reply: ListQuotasReply = self.client.ask("listing quotas", Kind::ListQuotas, &ListQuotas {}, Repeat::Freely).await?;
         Ok(reply.quotas)
     }
 
-    /// Sets the quota of a client id; 0 takes a limit away.
+    /// Sets the quota of a client id. A value of 0 removes that limit.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn alter_quota(&self, quota: AlterQuota) -> Result<()> {
         let doing = format!("setting the quota of {:?}", quota.client_id);
         let _: Done = self.client.ask(&doing, Kind::AlterQuota, &quota, Repeat::Freely).await?;
         Ok(())
     }
 
-    /// All users, by name, with the mechanisms that they have a password for.
+    /// Lists all users by name, with the mechanisms for which they have credentials.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn list_users(&self) -> Result<Vec<UserInfo>> {
         let reply: ListUsersReply = self.client.ask("listing users", Kind::ListUsers, &ListUsers {}, Repeat::Freely).await?;
         Ok(reply.users)
     }
 
-    /// Changes what is kept of a user's passwords.
+    /// Sets or deletes a user's credentials.
     ///
     /// # Errors
-    /// If it cannot be kept, or is to be forgotten and is not there, or no server answers in time.
+    /// If a credential cannot be stored, a credential to delete does not exist, or the request times out.
     pub async fn alter_user(&self, user: AlterUser) -> Result<()> {
         let doing = format!("changing user {:?}", user.name);
-        // Asked again, what was forgotten already would be missing.
+        // Deletion is not idempotent: a retry would fail on the missing credential.
         let repeat = if user.forget.is_empty() { Repeat::Freely } else { Repeat::IfUnsent };
         let _: Done = self.client.ask(&doing, Kind::AlterUser, &user, repeat).await?;
         Ok(())
     }
 }
 
-/// Look-ups in one request.
+/// Maximum number of offset lookups per request.
 const OFFSETS_PER_REQUEST: usize = 1_000;
-/// Positions in one commit.
+/// Maximum number of offsets per commit request.
 const POSITIONS_PER_COMMIT: usize = 500;
 
-/// Commits positions, in pieces. The first failure of any of them is returned.
+/// Commits offsets in chunks and returns the first failure.
 pub(crate) async fn commit(client: &Client, group: &str, member_id: &str, member_epoch: i64, positions: &[Position]) -> Result<()> {
     let doing = format!("committing positions of group {group}");
     let (committer, sequence) = client.next_commit();

@@ -1,9 +1,9 @@
-//! How long to wait before another try: longer each time, with chance in it, so that many clients do not come back at once.
+//! Exponential retry backoff, with jitter so that clients do not all retry at the same time.
 
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::{sync::Mutex, time::Duration};
 
-/// See the module.
+/// Exponential backoff with jitter.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     first: Duration,
@@ -12,12 +12,12 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// About `first` before the second try, twice as long before each further one, never longer than `max`.
+    /// Creates a backoff that starts at `first` and doubles with each retry, up to `max`.
     pub(crate) fn new(first: Duration, max: Duration) -> Self {
         Self { first, max, dice: Mutex::new(SmallRng::from_os_rng()) }
     }
 
-    /// The wait after `failures` tries have failed: between half of it and all of it.
+    /// Returns the delay after `failures` failed attempts: 50% to 100% of the nominal delay.
     pub(crate) fn after(&self, failures: u32) -> Duration {
         if failures == 0 {
             return Duration::ZERO;
@@ -32,7 +32,7 @@ impl Backoff {
         self.dice.lock().expect("no code panics while it holds this lock").random_range(1..=u64::MAX)
     }
 
-    /// A random name of 128 bits.
+    /// Returns a random 128-bit id in hexadecimal.
     pub(crate) fn random_id(&self) -> String {
         format!("{:032x}", self.dice.lock().expect("no code panics while it holds this lock").random::<u128>())
     }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_and_stay_within_their_bounds() {
+    fn delays_grow_within_bounds() {
         let backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         assert_eq!(backoff.after(0), Duration::ZERO);
         for (failures, whole) in [(1, 100), (2, 200), (3, 400), (4, 800), (5, 1000), (60, 1000)] {

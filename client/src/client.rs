@@ -1,4 +1,4 @@
-//! The client: where servers are, which core owns which partition, and connections to them.
+//! The client: server discovery, partition routing and shared connections.
 
 use crate::{
     admin::Admin,
@@ -28,12 +28,12 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// When the next server is asked at the first contact, while the one before has not answered.
+/// Delay before bootstrap also tries the next server while the previous one has not responded.
 const NEXT_SERVER_AFTER: Duration = Duration::from_millis(250);
 /// Default port of a server.
 pub const PORT_DEFAULT: u16 = 7400;
 
-/// How to reach servers, and how patiently. Made by [`Client::builder`].
+/// Connection, timeout and retry settings of a client. Created by [`Client::builder`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `connect`"]
 pub struct ClientBuilder {
@@ -69,8 +69,9 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds a server to begin with, as `host:port` or `host`; several may be given, separated by commas or in several calls.
-    /// The others are learnt from it.
+    /// Adds bootstrap servers, as a comma-separated list of `host:port` or `host`.
+    ///
+    /// May be called repeatedly. The other servers are discovered from metadata.
     pub fn bootstrap(mut self, servers: &str) -> Self {
         let servers = servers.split(',').map(str::trim).filter(|s| !s.is_empty());
         self.bootstrap.extend(servers.map(with_port));
@@ -83,69 +84,72 @@ impl ClientBuilder {
         self
     }
 
-    /// Connections speak TLS. Default: they are in the clear.
+    /// Enables TLS. Default: plaintext.
     pub fn tls(mut self, tls: Tls) -> Self {
         self.conn.tls = Some(tls);
         self
     }
 
-    /// Logs in as this user on each connection, by SCRAM-SHA-512: the password goes nowhere, and a server that does not know it is refused. A wrong one fails at once
-    /// ([`Code::Unauthenticated`](crate::Code::Unauthenticated)). Default: as nobody.
+    /// Authenticates each connection as this user with SCRAM-SHA-512. Default: no authentication.
+    ///
+    /// The password is never sent, and a server that cannot prove that it has the credential is rejected. A wrong password fails immediately with [`Code::Unauthenticated`](crate::Code::Unauthenticated).
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.conn.user = Some(User::new(name.into(), password.into()));
         self
     }
 
-    /// Where this client stands, as nodes say it (`millpond serve --rack`): replays read from a replica there, if there is one, and not from the leader elsewhere.
-    /// Default: nowhere in particular.
+    /// Sets the client's rack, as named by `millpond serve --rack`. Default: none.
+    ///
+    /// Replays prefer a replica in this rack to a leader in another.
     pub fn rack(mut self, rack: impl Into<String>) -> Self {
         self.rack = rack.into();
         self
     }
 
-    /// How long connecting and saying hello may take. Default: 10 s.
+    /// Sets the timeout for connecting, including the handshake. Default: 10 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.conn.connect_timeout = timeout;
         self
     }
 
-    /// A connection on which the oldest request has waited so long for its reply is given up. Default: 30 s.
+    /// Sets how long the oldest request may wait for its response before the connection is closed. Default: 30 s.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.conn.request_timeout = timeout;
         self
     }
 
-    /// How long a call of this client (not a produced record; see
-    /// [`delivery_timeout`](ProducerBuilder::delivery_timeout)) may take with all its tries. Default: 60 s.
+    /// Sets the total timeout of a call, including retries. Default: 60 s.
+    ///
+    /// Produced records use [`delivery_timeout`](ProducerBuilder::delivery_timeout) instead.
     pub fn api_timeout(mut self, timeout: Duration) -> Self {
         self.api_timeout = timeout;
         self
     }
 
-    /// The wait before a second try, doubled for each further one up to `max`, less a random part of up to a half.
-    /// Default: 50 ms and 1 s.
+    /// Sets the retry backoff, which starts at `first` and doubles up to `max`. Jitter shortens each delay by up to half. Default: 50 ms and 1 s.
     pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         (self.backoff, self.backoff_max) = (first, max.max(first));
         self
     }
 
-    /// What is known of a topic is asked anew after this time even if nothing went wrong. Default: 5 minutes.
+    /// Sets the age at which topic metadata is refreshed even without errors. Default: 5 minutes.
     pub fn metadata_age_max(mut self, age: Duration) -> Self {
         self.metadata_age_max = age;
         self
     }
 
-    /// Requests and produced records fail at once with [`Code::DiskFull`](crate::Code::DiskFull) while the disk of their server is full. Default: they are retried until
-    /// they time out, in case there is room again by then.
+    /// Fails requests and produced records immediately with [`Code::DiskFull`](crate::Code::DiskFull) while the server's disk is full.
+    ///
+    /// By default they are retried until they time out, in case space is freed.
     pub fn fail_on_full_disk(mut self) -> Self {
         self.fail_on_full_disk = true;
         self
     }
 
-    /// Connects to the first server that answers.
+    /// Connects to the first bootstrap server that responds.
     ///
     /// # Errors
-    /// If none answers within the time for a call, or one refuses this client.
+    /// If no server responds within the API timeout, or a server rejects this client.
     pub async fn connect(mut self) -> Result<Client> {
         if self.bootstrap.is_empty() {
             self.bootstrap.push(with_port("127.0.0.1"));
@@ -167,7 +171,7 @@ impl ClientBuilder {
     }
 }
 
-/// `host` or `host:port` as `host:port`. A bare IPv6 address gets its brackets.
+/// Appends the default port if `server` has none, and brackets a bare IPv6 address.
 fn with_port(server: &str) -> String {
     let is_v6 = server.parse::<std::net::Ipv6Addr>().is_ok();
     let has_port = server.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -178,10 +182,10 @@ fn with_port(server: &str) -> String {
     }
 }
 
-/// What goes through a connection: replies come in order, so what may wait long does not share one with what should not.
+/// The kind of traffic on a connection. Responses arrive in order, so slow requests get a separate connection to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
-    /// Requests of all sorts.
+    /// General requests.
     Control,
     /// Produced batches.
     Produce,
@@ -189,7 +193,7 @@ pub(crate) enum Lane {
 
 struct Slot {
     conn: Conn,
-    /// Connections in a row that never stood.
+    /// Number of consecutive connection failures.
     failures: u32,
 }
 
@@ -199,18 +203,17 @@ struct Inner {
     backoff: Backoff,
     conns: Mutex<HashMap<(Arc<str>, Lane), Slot>>,
     cache: Cache,
-    /// Which server requests for any server go to; moves on when it fails.
+    /// Index of the endpoint used for requests that any server can handle. Advances on failure.
     turn: AtomicUsize,
-    /// Who this client is among those that commit positions.
+    /// Random id that identifies this client in offset commits.
     committer: u64,
-    /// Counts commits of positions, so that one that is late on its way is told from a newer one.
+    /// Sequence number of offset commits. Lets the server distinguish a delayed commit from a newer one.
     commits: AtomicU64,
 }
 
-/// A client of a Millpond server or cluster. Cheap to clone; clones share connections and what is known of topics.
+/// A client of a Millpond server or cluster. Cheap to clone; clones share connections and topic metadata.
 ///
-/// It must be used within a tokio runtime. Nothing is closed explicitly: connections end with the last clone and the
-/// last producer, consumer or replay made from it.
+/// Must be used within a tokio runtime. Connections close when the last clone, and the last producer, consumer or replay created from it, is dropped.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -222,12 +225,12 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// Whether a request may be sent again when its answer was lost.
+/// Whether a request may be retried after its response was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// It changes nothing, or the same again.
+    /// The request is read-only or idempotent.
     Freely,
-    /// Only if nothing of it was sent.
+    /// The request is retried only if none of its bytes were sent.
     IfUnsent,
 }
 
@@ -235,54 +238,53 @@ impl Client {
     /// Connects to `servers`: `host`, `host:port`, or several with commas. See [`Client::builder`] for settings.
     ///
     /// # Errors
-    /// If no server answers.
+    /// If no server responds.
     pub async fn connect(servers: &str) -> Result<Self> {
         Self::builder().bootstrap(servers).connect().await
     }
 
-    /// A client with other than the default settings.
+    /// Returns a builder for a client with custom settings.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
 
-    /// Topics, groups, offsets and quotas.
+    /// Returns an admin client for topics, groups, offsets and quotas.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::new(self.clone())
     }
 
-    /// A producer, to be configured and built.
+    /// Returns a producer builder.
     pub fn producer(&self) -> ProducerBuilder {
         ProducerBuilder::new(self.clone())
     }
 
-    /// A consumer, to be configured and built.
+    /// Returns a consumer builder.
     pub fn consumer(&self) -> ConsumerBuilder {
         ConsumerBuilder::new(self.clone())
     }
 
-    /// Reads a stretch of a topic's history again, over all its partitions.
+    /// Returns a builder for replaying a range of a topic's history across all its partitions.
     pub fn replay(&self, topic: impl Into<String>) -> Replay {
         Replay::new(self.clone(), topic.into())
     }
 
-    /// Asks the server for what is known of these topics; of all that are not internal if none is named. A topic that is not there
-    /// has its `failure` set.
+    /// Fetches metadata for `topics`, or for all non-internal topics if the list is empty. An unknown topic has its `failure` set.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn metadata(&self, topics: &[&str]) -> Result<MetadataReply> {
         let topics = topics.iter().map(|t| (*t).to_owned()).collect();
         let request = wire::Metadata { topics, internal: false, rack: self.inner.config.rack.clone() };
         self.ask_metadata(request).await
     }
 
-    /// The time that a call may take, with all its tries.
+    /// Total timeout of a call, including retries.
     pub(crate) fn api_timeout(&self) -> Duration {
         self.inner.config.api_timeout
     }
 
-    /// Whether an error is returned although another try may succeed.
+    /// Whether `error` is returned immediately even though a retry might succeed.
     pub(crate) fn returns_early(&self, error: &Error) -> bool {
         self.inner.config.fail_on_full_disk && error.code() == Some(wire::Code::DiskFull)
     }
@@ -291,7 +293,7 @@ impl Client {
         &self.inner.config.conn.client_id
     }
 
-    /// Who this client is among those that commit positions, and the number of its next commit.
+    /// Returns this client's committer id and the sequence number of its next offset commit.
     pub(crate) fn next_commit(&self) -> (u64, u64) {
         (self.inner.committer, self.inner.commits.fetch_add(1, Ordering::Relaxed))
     }
@@ -306,7 +308,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// What is known of a topic, asked for if it is not known, or longer ago than allowed.
+    /// Returns a topic's cached metadata, fetching it if it is missing or expired.
     pub(crate) async fn topic(&self, name: &str) -> Result<Arc<TopicMeta>> {
         match self.inner.cache.topic(name) {
             Some(topic) => Ok(topic),
@@ -314,12 +316,12 @@ impl Client {
         }
     }
 
-    /// Forgets what is known of a topic.
+    /// Removes a topic from the metadata cache.
     pub(crate) fn forget_topic(&self, name: &str) {
         self.inner.cache.forget(name);
     }
 
-    /// Asks anew about a topic. A topic that is not there is an error.
+    /// Refreshes a topic's metadata. Fails if the topic does not exist.
     pub(crate) async fn refresh_topic(&self, name: &str) -> Result<Arc<TopicMeta>> {
         let mut reply = self.metadata(&[name]).await?;
         if let Some(failure) = reply.topics.iter_mut().find_map(|t| t.failure.take().filter(|_| t.name == name)) {
@@ -332,21 +334,21 @@ impl Client {
         })
     }
 
-    /// The shared connection to an endpoint: the one there is, or a new one that begins to connect.
+    /// Returns the shared connection to an endpoint, opening a new one if needed.
     pub(crate) fn conn(&self, endpoint: &Arc<str>, lane: Lane) -> Conn {
         let mut conns = self.inner.conns.lock().expect("no code panics while it holds this lock");
         let slot = conns.entry((Arc::clone(endpoint), lane));
         let slot = slot.or_insert_with(|| Slot { conn: self.private_conn(endpoint, Duration::ZERO), failures: 0 });
         if !slot.conn.is_alive() {
             slot.failures = if slot.conn.was_connected() { 1 } else { slot.failures + 1 };
-            // One that broke a while ago is made anew at once.
+            // Time since the connection failed counts towards the backoff.
             let delay = self.inner.backoff.after(slot.failures).saturating_sub(slot.conn.dead_for());
             slot.conn = self.private_conn(endpoint, delay);
         }
         slot.conn.clone()
     }
 
-    /// Something was to be sent to this endpoint that is to go elsewhere, as is known by now. If it could not be reached before, whatever waits for it is told at once.
+    /// Aborts a pending reconnect to a previously failed endpoint, so that its queued requests fail immediately. Called when new metadata routes them elsewhere.
     pub(crate) fn leave(&self, endpoint: &Arc<str>, lane: Lane) {
         let conns = self.inner.conns.lock().expect("no code panics while it holds this lock");
         let failing = conns.get(&(Arc::clone(endpoint), lane)).filter(|slot| slot.failures > 0).map(|slot| slot.conn.clone());
@@ -356,12 +358,12 @@ impl Client {
         }
     }
 
-    /// A connection of the caller's own, which begins to connect after `delay`.
+    /// Opens a dedicated connection, which starts connecting after `delay`.
     pub(crate) fn private_conn(&self, endpoint: &Arc<str>, delay: Duration) -> Conn {
         Conn::open(Arc::clone(endpoint), self.inner.config.conn.clone(), delay)
     }
 
-    /// The server whose turn it is to be asked what any server can answer.
+    /// Returns the cursor and the current endpoint for requests that any server can handle.
     fn any_endpoint(&self) -> (usize, Arc<str>) {
         let turn = self.inner.turn.load(Ordering::Relaxed);
         let learnt = self.inner.cache.endpoints();
@@ -371,7 +373,7 @@ impl Client {
         (turn, Arc::clone(endpoint))
     }
 
-    /// One try of a request at whichever server has its turn. When that fails it is the next one's turn.
+    /// Sends a request once to the current endpoint, and advances to the next endpoint on failure.
     async fn try_any<Q: Message>(&self, kind: Kind, request: &Q) -> Result<Frame, Broken> {
         let (turn, endpoint) = self.any_endpoint();
         let replied = self.conn(&endpoint, Lane::Control).call(kind, request, &[], Duration::ZERO).await;
@@ -381,7 +383,7 @@ impl Client {
         replied
     }
 
-    /// Asks any server, as often as needed and allowed.
+    /// Sends a request to any server, retrying as the policy and the API timeout allow.
     pub(crate) async fn ask<Q: Message, A: Message + Default>(&self, doing: &str, kind: Kind, request: &Q, repeat: Repeat) -> Result<A> {
         let mut tries = Tries::new(doing, self.inner.config.api_timeout, repeat);
         loop {
@@ -394,7 +396,7 @@ impl Client {
         }
     }
 
-    /// Waits before the next try, or returns the error if there should be none.
+    /// Sleeps before the next attempt, or returns the error if no retry is allowed.
     pub(crate) async fn pause(&self, tries: &mut Tries<'_>, failed: Error) -> Result<()> {
         if self.returns_early(&failed) {
             return Err(failed);
@@ -405,8 +407,9 @@ impl Client {
         Ok(())
     }
 
-    /// Asks the servers to begin with for metadata, the next one [`NEXT_SERVER_AFTER`] the one before, until one answers; gives up at
-    /// once if all refuse connections. A server that is gone may take as long as a connection may to be found out.
+    /// Requests metadata from the bootstrap servers until one responds. Fails immediately if all refuse the connection.
+    ///
+    /// Attempts run concurrently, [`BOOTSTRAP_STAGGER`] apart, because detecting a dead server can take the whole connect timeout.
     async fn first_contact(&self) -> Result<()> {
         const DOING: &str = "connecting";
         let request = wire::Metadata::default();
@@ -434,7 +437,7 @@ impl Client {
                 (_, Err(error)) => return Err(error),
             }
         }
-        // A server that is starting is worth waiting for; one that is not there is better told at once.
+        // Wait for a server that is starting, but report an unreachable one immediately.
         match last {
             Some(error @ Error::Connect { .. }) => Err(error),
             _ => self.ask_metadata(request).await.map(|_| ()),
@@ -442,7 +445,7 @@ impl Client {
     }
 }
 
-/// The tries of one call.
+/// Retry state of one call.
 pub(crate) struct Tries<'a> {
     doing: &'a str,
     began: Instant,
@@ -458,16 +461,16 @@ impl<'a> Tries<'a> {
         Self { doing, began: Instant::now(), allowed, repeat, failures: 0, last: None, maybe_done: false }
     }
 
-    /// Runs a try within what is left of the time. `None` if that is over.
+    /// Runs one attempt within the remaining time. Returns `None` on timeout.
     async fn within<T>(&mut self, one: impl Future<Output = T>) -> Option<T> {
         let left = self.allowed.saturating_sub(self.began.elapsed());
         let done = tokio::time::timeout(left, one).await.ok();
-        // A try that was cut off may have been sent.
+        // An attempt that timed out may have been sent.
         self.maybe_done |= done.is_none();
         done
     }
 
-    /// Takes note of a failed try. An error means that there should be no other after `wait`.
+    /// Records a failed attempt. Returns an error if no retry should follow after `wait`.
     pub(crate) fn failed(&mut self, error: Error, wait: Duration) -> Result<()> {
         self.failures += 1;
         let unknown = error.effect() == Effect::Unknown;
@@ -489,7 +492,7 @@ impl<'a> Tries<'a> {
     }
 }
 
-/// The message of a reply, or the failure.
+/// Decodes a response frame into its message, or into the error it carries.
 pub(crate) fn answer<A: Message + Default>(doing: &str, frame: &Frame) -> Result<A> {
     let senseless =
         |e: millpond_wire::frame::FrameError| Error::Protocol { doing: doing.into(), endpoint: "the server".into(), what: e.to_string() };
@@ -504,7 +507,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_read_as_people_write_them() {
+    fn parses_bootstrap_addresses() {
         let b = Client::builder().bootstrap("a, b:1 ,::1").bootstrap("[::1]:9");
         assert_eq!(b.bootstrap, ["a:7400", "b:1", "[::1]:7400", "[::1]:9"]);
     }

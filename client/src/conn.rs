@@ -1,12 +1,8 @@
-//! One connection: requests go out as they are submitted, replies come back in the same order.
+//! A pipelined connection: requests are sent in submission order and responses arrive in the same order.
 //!
-//! Whoever submits writes to the socket at once where it takes the bytes; what it does not take is written by the
-//! connection's own task, which also connects ([`opening`]), and reads. A submitter never waits: before the connection stands
-//! its requests queue up, and when the connection dies every request without a reply is answered with [`Broken`],
-//! which knows whether any of its bytes were handed to the system.
+//! The caller writes directly to the socket as far as it can without blocking. The connection's task writes the remainder, and also connects ([`handshake`]) and reads. Submitting never blocks: requests queue until the connection is established. When the connection fails, every pending request completes with [`ConnError`], which records whether any of its bytes were written to the socket.
 //!
-//! Bounds: callers wait for their replies, so the queue holds at most what they have in flight; producers bound theirs by
-//! memory and by requests per endpoint.
+//! Bounds: callers wait for their responses, so the queue holds at most their in-flight requests. Producers limit those by memory and by requests per endpoint.
 
 use crate::{
     error::{Effect, Error},
@@ -32,14 +28,14 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
-/// Pieces of one gathered write.
+/// Maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
-/// Room that is made for a read, in bytes, when a frame is not known to need more.
+/// Buffer space reserved for a read, in bytes, unless the current frame needs more.
 const READ_BYTES: usize = 256 * 1024;
-/// What a frame's length may be before a batch of the largest size with its envelope is refused, in bytes.
+/// Maximum frame length in bytes. Fits the largest batch plus its envelope.
 pub(crate) const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What a connection needs to know.
+/// Connection settings.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnConfig {
     pub(crate) client_id: String,
@@ -49,11 +45,11 @@ pub(crate) struct ConnConfig {
     pub(crate) user: Option<User>,
 }
 
-/// Why a connection ended, or was never made.
+/// The reason a connection closed or could not be established.
 #[derive(Clone, Debug)]
 pub(crate) struct End {
     why: Arc<str>,
-    /// The server has said it: this client is not served.
+    /// The server's error, if it rejected this client.
     refusal: Option<Arc<Failure>>,
 }
 
@@ -70,20 +66,20 @@ impl From<&str> for End {
 }
 
 impl End {
-    /// What the server says of a client that it does not serve.
+    /// Creates the close reason for a client that the server rejected.
     pub(crate) fn refused(failure: Failure) -> Self {
         Self { why: format!("{} ({})", failure.message, failure.advice).into(), refusal: Some(Arc::new(failure)) }
     }
 }
 
-/// Why a request has no reply.
+/// A connection failure that left a request without a response.
 #[derive(Clone, Debug)]
 pub(crate) struct Broken {
     pub(crate) endpoint: Arc<str>,
     pub(crate) end: End,
-    /// Whether some of its bytes were handed to the system.
+    /// Whether any bytes of the request were written to the socket.
     pub(crate) written: bool,
-    /// Whether the connection ever stood.
+    /// Whether the connection was ever established.
     pub(crate) connected: bool,
 }
 
@@ -100,14 +96,14 @@ impl Broken {
     }
 }
 
-/// Takes the reply. Runs in the connection's task: it must be short and must not wait.
+/// Response callback. Runs on the connection's task, so it must be short and must not block.
 pub(crate) type Callback = Box<dyn FnOnce(Result<Frame, Broken>) + Send>;
 
 struct Pending {
     kind: Kind,
     correlation: u64,
     deadline: Instant,
-    /// Where it begins in the stream of bytes.
+    /// Offset of the request's first byte in the outgoing stream.
     begins: u64,
     callback: Callback,
 }
@@ -115,23 +111,23 @@ struct Pending {
 enum Phase {
     Connecting,
     Open(Arc<TcpStream>),
-    /// Why, and since when.
+    /// Closed, with the reason and the time.
     Dead(End, Instant),
 }
 
 struct State {
     phase: Phase,
-    /// Of a connection that is open and speaks TLS.
+    /// The TLS session, if the connection is open and uses TLS.
     tls: Option<Session>,
     connected: bool,
     /// Queued and not written.
     out: VecDeque<Bytes>,
-    /// Bytes ever queued, and ever written.
+    /// Total bytes queued and total bytes written.
     queued: u64,
     written: u64,
     pending: VecDeque<Pending>,
     next_correlation: u64,
-    /// The socket took less than there was: the task waits until it takes more.
+    /// Whether a write would block. The task then waits for the socket to become writable.
     blocked: bool,
 }
 
@@ -139,11 +135,11 @@ struct Shared {
     endpoint: Arc<str>,
     config: ConnConfig,
     state: Mutex<State>,
-    /// Wakes the task: something is blocked, or the connection is to end.
+    /// Wakes the task when a write blocks or the connection is closed.
     wake: Notify,
 }
 
-/// A connection, open or on its way. Dropping the last handle closes it.
+/// A connection that is open or still connecting. Dropping the last handle closes it.
 #[derive(Clone)]
 pub(crate) struct Conn(Arc<Handle>);
 
@@ -156,7 +152,7 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
-    /// Whether any of its bytes were handed to the system.
+    /// Whether any bytes of the request were written to the socket.
     pub(crate) fn is_written(&self) -> bool {
         self.begins < self.shared.lock().written
     }
@@ -198,7 +194,7 @@ impl Conn {
         !matches!(self.0.0.lock().phase, Phase::Dead(..))
     }
 
-    /// How long it has been dead; not at all, if it is not.
+    /// Time since the connection closed, or zero if it is alive.
     pub(crate) fn dead_for(&self) -> Duration {
         match &self.0.0.lock().phase {
             Phase::Dead(_, since) => since.elapsed(),
@@ -206,12 +202,12 @@ impl Conn {
         }
     }
 
-    /// Whether the connection stands, or stood once.
+    /// Whether the connection was ever established.
     pub(crate) fn was_connected(&self) -> bool {
         self.0.0.lock().connected
     }
 
-    /// Gives it up if it is yet to stand: nothing of what waits for it was written, and may go elsewhere.
+    /// Closes the connection if it is still connecting. Its queued requests were not written and can be sent elsewhere.
     pub(crate) fn abandon(&self) {
         if matches!(self.0.0.lock().phase, Phase::Connecting) {
             self.0.0.die("it was given up for another server");
@@ -222,8 +218,9 @@ impl Conn {
         &self.0.0.endpoint
     }
 
-    /// Sends a request, and says how to tell whether any of it was written. `wait` is how long the server may take on purpose, on top of the timeout. A request that is answered
-    /// by nothing has no callback.
+    /// Sends a request and returns a handle that reports whether any of it was written.
+    ///
+    /// `wait` is how long the server may deliberately delay the response; it is added to the request timeout. Requests that expect no response have no callback.
     pub(crate) fn submit(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration, callback: Option<Callback>) -> Sent {
         let shared = &self.0.0;
         let mut state = shared.lock();
@@ -262,7 +259,7 @@ impl Conn {
     pub(crate) async fn call(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration) -> Result<Frame, Broken> {
         let (reply, replied) = oneshot::channel();
         let callback: Callback = Box::new(move |result| {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = reply.send(result);
         });
         self.submit(kind, meta, payload, wait, Some(callback));
@@ -272,7 +269,7 @@ impl Conn {
 }
 
 impl State {
-    /// Writes what the socket takes. True if it took less than there is, for the first time.
+    /// Writes as much as the socket accepts. Returns true if the socket has just become blocked.
     fn write(&mut self) -> io::Result<bool> {
         let Phase::Open(stream) = &self.phase else { return Ok(false) };
         if let Some(tls) = &mut self.tls {
@@ -285,7 +282,7 @@ impl State {
                     }
                     Err(e) => return Err(e),
                 }
-                // One piece at a time is encrypted, so that no more is kept than the socket is about to take.
+                // Encrypt one buffer at a time to limit the amount of buffered ciphertext.
                 let Some(piece) = self.out.pop_front() else { break };
                 self.written += piece.len() as u64;
                 tls.put(&piece)?;
@@ -328,7 +325,7 @@ impl Shared {
         Broken { endpoint: Arc::clone(&self.endpoint), end: end.clone(), written, connected }
     }
 
-    /// Ends the connection and answers everything that waits for a reply.
+    /// Closes the connection and fails all pending requests.
     fn die(&self, end: impl Into<End>) {
         let end = end.into();
         let mut state = self.lock();
@@ -346,7 +343,7 @@ impl Shared {
         }
     }
 
-    /// Hands a reply to whoever waits for it.
+    /// Delivers a response to the oldest pending request.
     fn reply(&self, frame: Frame) -> Result<(), String> {
         let front = self.lock().pending.pop_front();
         let Some(front) = front else { return Err(format!("a {:?} frame that nobody asked for", frame.kind)) };
@@ -355,7 +352,7 @@ impl Shared {
                 "the answer to {:?} number {} was due, {:?} number {} came",
                 front.kind, front.correlation, frame.kind, frame.correlation
             );
-            // Back in its place, so that it hears of the end with the others.
+            // Requeue the request so that it fails with the others when the connection closes.
             self.lock().pending.push_front(front);
             return Err(why);
         }
@@ -400,14 +397,14 @@ async fn drive(shared: Arc<Shared>, delay: Duration) {
     }
 }
 
-/// Returns when the connection is to end.
+/// Waits until the connection is closed.
 async fn ended(shared: &Shared) {
     while !matches!(shared.lock().phase, Phase::Dead(..)) {
         shared.wake.notified().await;
     }
 }
 
-/// Reads replies, and writes what submitters could not, until the connection ends.
+/// Reads responses and writes queued bytes until the connection closes.
 async fn serve(shared: &Shared, stream: &TcpStream, mut buf: BytesMut) -> Result<(), String> {
     let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
     let every = (shared.config.request_timeout / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
@@ -442,9 +439,9 @@ async fn serve(shared: &Shared, stream: &TcpStream, mut buf: BytesMut) -> Result
     }
 }
 
-/// Reads once and hands out the frames that are whole.
+/// Reads from the socket once and delivers all complete frames.
 fn read(shared: &Shared, stream: &TcpStream, decoder: Decoder, buf: &mut BytesMut) -> Result<(), String> {
-    // All of a long frame at once, so that its beginning is copied at most once.
+    // Reserve space for the whole frame, so that its start is copied at most once.
     let whole = buf.get(..4).and_then(|len| len.try_into().ok()).map_or(0, |len| 4 + u32::from_le_bytes(len) as usize);
     let missing = whole.min(FRAME_BYTES_MAX).saturating_sub(buf.len());
     if buf.capacity() - buf.len() < missing.max(READ_BYTES / 4) {

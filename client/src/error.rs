@@ -1,4 +1,4 @@
-//! What can go wrong, whether it took effect, and what to do about it.
+//! Client errors. Each reports whether the operation took effect and how to recover.
 
 use millpond_batch::BatchError;
 use millpond_wire::messages::{Code, Failure};
@@ -10,11 +10,11 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Whether a request that failed changed anything at the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Nothing happened: it may be repeated freely.
+    /// The request had no effect and is safe to retry.
     None,
-    /// It happened, though something after it failed.
+    /// The request took effect, but a later step failed.
     Done,
-    /// The answer was lost: it may have happened.
+    /// The response was lost, so the request may have taken effect.
     Unknown,
 }
 
@@ -28,120 +28,120 @@ impl fmt::Display for Effect {
     }
 }
 
-/// Why something failed. [`Error::effect`] says whether it took effect, [`Error::advice`] what to do.
+/// A client error. [`Error::effect`] reports whether the operation took effect, and [`Error::advice`] how to recover.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// No connection could be made, so nothing was sent.
     #[error("{doing}: no connection to {endpoint}: {why}")]
     Connect {
-        /// What was to be done.
+        /// The operation that failed.
         doing: String,
         /// Host and port.
         endpoint: String,
-        /// What the system, or the other side, said.
+        /// The error from the operating system or the peer.
         why: String,
     },
-    /// The connection broke while an answer was awaited.
+    /// The connection failed while waiting for a response.
     #[error("{doing}: the connection to {endpoint} was lost: {why}")]
     Lost {
-        /// What was to be done.
+        /// The operation that failed.
         doing: String,
         /// Host and port.
         endpoint: String,
-        /// What broke it.
+        /// The cause of the connection failure.
         why: String,
-        /// None if nothing of the request had been sent.
+        /// `Effect::None` if no bytes of the request had been sent.
         effect: Effect,
     },
-    /// The server refused.
+    /// The server rejected the request.
     #[error("{doing}: {message}")]
     Refused {
-        /// What was to be done.
+        /// The operation that failed.
         doing: String,
-        /// For programs.
+        /// The machine-readable error code.
         code: Code,
-        /// What the server said.
+        /// The server's error message.
         message: String,
-        /// What it advises.
+        /// The server's recovery advice.
         advice: String,
-        /// How long it asks to wait before another try; zero if it does not say.
+        /// The retry delay requested by the server, or zero.
         retry_after: Duration,
-        /// Whether it took effect.
+        /// Whether the request took effect.
         effect: Effect,
     },
-    /// It was tried for as long as was allowed.
+    /// The operation timed out, including all retries.
     #[error("{doing}: not done within {after:?}{}", .last.as_ref().map_or_else(String::new, |e| format!("; the last try: {e}")))]
     Timeout {
-        /// What was to be done.
+        /// The operation that failed.
         doing: String,
-        /// For how long.
+        /// The timeout that expired.
         after: Duration,
-        /// Why the last try failed, if one did.
+        /// The error of the last failed attempt, if any.
         last: Option<Box<Error>>,
-        /// Whether it took effect.
+        /// Whether the request took effect.
         effect: Effect,
     },
-    /// The other side sent what this version does not understand.
+    /// The server sent a response that this client version cannot interpret.
     #[error("{doing}: the answer of {endpoint} makes no sense: {what}")]
     Protocol {
-        /// What was to be done.
+        /// The operation that failed.
         doing: String,
         /// Host and port.
         endpoint: String,
-        /// What is wrong.
+        /// A description of the protocol violation.
         what: String,
     },
-    /// A batch arrived damaged.
+    /// A fetched batch is corrupt.
     #[error("a batch of {topic}-{partition} at offset {offset} cannot be read: {source}")]
     Damaged {
         /// Topic.
         topic: String,
         /// Partition.
         partition: u32,
-        /// Where reading stopped.
+        /// The offset at which reading stopped.
         offset: u64,
-        /// What is wrong.
+        /// The underlying batch error.
         source: BatchError,
     },
-    /// A consumer has no valid position in a partition and was told not to choose one.
+    /// A consumer has no valid position in a partition, and offset reset is disabled.
     #[error("{topic}-{partition} has no valid position: {why}")]
     NoPosition {
         /// Topic.
         topic: String,
         /// Partition.
         partition: u32,
-        /// None was committed, or it is out of range.
+        /// The reason: no committed offset, or an offset out of range.
         why: String,
     },
-    /// Larger than allowed; refused before it was sent.
+    /// A size limit was exceeded. Nothing was sent.
     #[error("{what} of {bytes} bytes, at most {limit} are allowed")]
     TooLarge {
-        /// What is too large.
+        /// The item that is too large.
         what: &'static str,
         /// Its size in bytes.
         bytes: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// The caller's request makes no sense; refused before it was sent.
+    /// The caller's request is invalid. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// It was closed before.
+    /// The named component is already closed.
     #[error("the {0} is closed")]
     Closed(&'static str),
     /// A value is not the JSON that was expected.
     #[error("{doing}: {why}")]
     Json {
-        /// What was to be done.
+        /// The operation that failed.
         doing: &'static str,
-        /// What the parser said.
+        /// The parser's error message.
         why: String,
     },
 }
 
 impl Error {
-    /// Whether what failed took effect at the server.
+    /// Returns whether the failed operation took effect on the server.
     #[must_use]
     pub fn effect(&self) -> Effect {
         match self {
@@ -151,7 +151,7 @@ impl Error {
         }
     }
 
-    /// What to do about it.
+    /// Returns advice on how to recover from the error.
     #[must_use]
     pub fn advice(&self) -> &str {
         match self {
@@ -179,7 +179,7 @@ impl Error {
         }
     }
 
-    /// The server's code, if the server refused.
+    /// Returns the server's error code, if the server rejected the request.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -189,7 +189,7 @@ impl Error {
         }
     }
 
-    /// Whether another try may succeed without anything being changed.
+    /// Whether retrying the same request may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -199,7 +199,7 @@ impl Error {
         }
     }
 
-    /// How long the server asks to wait before another try.
+    /// Returns the retry delay requested by the server.
     #[must_use]
     pub fn retry_after(&self) -> Duration {
         match self {
@@ -225,7 +225,7 @@ impl Error {
     }
 }
 
-/// Whether a request that was refused so took effect.
+/// Returns whether a request that failed with `code` took effect.
 pub(crate) fn effect_of(code: Code) -> Effect {
     match code {
         Code::MaybeDone | Code::Internal => Effect::Unknown,
@@ -233,7 +233,7 @@ pub(crate) fn effect_of(code: Code) -> Effect {
     }
 }
 
-/// Refusals that pass by themselves.
+/// Whether `code` is a transient error.
 pub(crate) fn is_retryable(code: Code) -> bool {
     matches!(code, Code::NotOwner | Code::Overloaded | Code::DiskFull | Code::Unavailable | Code::MaybeDone | Code::DamagedBatch)
 }

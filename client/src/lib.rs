@@ -1,10 +1,16 @@
 //! The Millpond client: produce, consume, replay and administer, on tokio.
 //!
-//! A [`Client`] knows the servers; everything else is made from it: [`Producer`], [`Consumer`], [`Replay`], [`Admin`]. Every [`Error`] says whether
-//! what failed took effect ([`Error::effect`]) and what to do about it ([`Error::advice`]).
+//! A [`Client`] connects to the servers and creates the other types: [`Producer`], [`Consumer`], [`Replay`] and [`Admin`]. Every [`Error`] reports whether the operation took effect ([`Error::effect`]) and how to recover ([`Error::advice`]).
 //!
-//! In reading order: [`error`] · `backoff` · `tls` encrypting · `login` who we are · `opening` and `conn` one connection · `metadata` what is known of topics · [`client`] ·
-//! [`admin`] · [`producer`] · `fetch` what reading goes through · `position` · [`replay`] · [`consumer`].
+//! Modules, in reading order:
+//!
+//! - [`error`], `backoff`: errors and retry delays
+//! - `tls`, `login`: encryption and authentication
+//! - `handshake`, `conn`: a single connection
+//! - `metadata`, [`client`]: the metadata cache and request routing
+//! - [`admin`], [`producer`]: administration and writing
+//! - `fetch`, `position`: prefetching and start positions
+//! - [`replay`], [`consumer`]: reading
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -40,7 +46,7 @@ pub use fetch::{
     record::{ConsumerRecord, RecordBatch},
 };
 pub use millpond_batch::{Compression, HeaderRef, Record};
-/// The messages of the protocol: what the calls of [`Admin`] answer with.
+/// Protocol messages, including the types returned by [`Admin`].
 pub use millpond_wire::messages;
 pub use millpond_wire::messages::{Acks, Code};
 pub use position::Position;

@@ -1,5 +1,6 @@
-//! Showing the server who this client is: the client's side of SCRAM-SHA-512 (RFC 5802 and 7677), without channel binding. The password goes nowhere, and a server
-//! that does not know it is noticed.
+//! The client side of SCRAM-SHA-512 authentication (RFC 5802 and 7677), without channel binding.
+//!
+//! The password is never sent, and the server must prove that it has the user's credential.
 //!
 //! ```text
 //!   client: n,,n=user,r=NONCE                     server: r=NONCE+THEIRS,s=SALT,i=ITERATIONS
@@ -17,23 +18,23 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-/// The mechanism, as SASL calls it.
+/// The SASL mechanism name.
 pub(crate) const MECHANISM: &str = "SCRAM-SHA-512";
 
-/// Bytes of its keys.
+/// Key length in bytes.
 const KEY_BYTES: usize = 64;
-/// Fewest iterations of a server that one may log in to: with fewer, whoever listens could guess the password.
+/// Minimum accepted iteration count. Fewer would let an eavesdropper brute-force the password.
 const ITERATIONS_MIN: u32 = 4_096;
-/// Most: each takes a microsecond of this side's CPU.
+/// Maximum accepted iteration count. Each iteration costs the client about a microsecond of CPU.
 const ITERATIONS_MAX: u32 = 1_000_000;
-/// Longest message of a server, in bytes.
+/// Maximum length of a server message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 /// Random bytes of a nonce.
 const NONCE_BYTES: usize = 18;
-/// The binding `n,,` in base64: none.
+/// The GS2 header `n,,` in base64, meaning no channel binding.
 const BINDING: &str = "c=biws";
 
-/// A user and its password; what is derived from it is kept for the next connection. Cheap to clone.
+/// A user name and password. Caches the salted password for later connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct User(Arc<Kept>);
 
@@ -43,14 +44,14 @@ struct Kept {
     derived: Mutex<Option<Derived>>,
 }
 
-/// The password is nobody's business.
+/// Omits the password.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("User").field("name", &self.0.name).finish_non_exhaustive()
     }
 }
 
-/// The password with a salt, which takes milliseconds to make.
+/// The salted password, which takes milliseconds to derive.
 #[derive(Clone)]
 struct Derived {
     salt: Vec<u8>,
@@ -58,7 +59,7 @@ struct Derived {
     salted: [u8; KEY_BYTES],
 }
 
-/// What the server has answered to the first message.
+/// The parsed server-first message.
 struct Challenge {
     nonce: String,
     salt: Vec<u8>,
@@ -73,7 +74,7 @@ pub(crate) struct Exchange {
     bare: String,
 }
 
-/// One that waits for the server's second.
+/// An exchange that waits for the server-final message.
 pub(crate) struct Proven {
     expected: hmac::Tag,
 }
@@ -87,7 +88,7 @@ impl User {
         Self(Arc::new(Kept { name, password, derived: Mutex::default() }))
     }
 
-    /// Begins an exchange: what to send.
+    /// Starts an exchange and returns it with the client-first message.
     pub(crate) fn begin(&self) -> Result<(Exchange, String), String> {
         let mut random = [0; NONCE_BYTES];
         SystemRandom::new().fill(&mut random).map_err(|_| "the system has no randomness to give".to_owned())?;
@@ -105,7 +106,7 @@ impl User {
         self.0.derived.lock().expect("no code panics while it holds this lock")
     }
 
-    /// The password with this salt. Takes milliseconds, the first time.
+    /// Returns the salted password. Takes milliseconds unless it is cached.
     fn salted(&self, salt: &[u8], iterations: NonZeroU32) -> [u8; KEY_BYTES] {
         if let Some(kept) = &*self.derived()
             && kept.salt == salt
@@ -121,7 +122,7 @@ impl User {
 }
 
 impl Exchange {
-    /// Takes the server's first message: what to send. May take milliseconds of a CPU.
+    /// Processes the server-first message and returns the client-final message. May take milliseconds of CPU.
     pub(crate) fn prove(self, server_first: &[u8]) -> Result<(Proven, String), String> {
         let said = text(server_first)?;
         let Challenge { nonce, salt, iterations } = challenge(said, &self.nonce)?;
@@ -138,7 +139,7 @@ impl Exchange {
 }
 
 impl Proven {
-    /// Takes the server's last message.
+    /// Verifies the signature in the server-final message.
     pub(crate) fn check(&self, server_final: &[u8]) -> Result<(), String> {
         let said = text(server_final)?.strip_prefix("v=").and_then(|v| BASE64_STANDARD.decode(v.split(',').next().unwrap_or(v)).ok());
         let said = said.ok_or("the server's last message of the login is none of SCRAM")?;
@@ -157,7 +158,7 @@ fn text(message: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(message).map_err(|_| "the server's message of the login is no text".into())
 }
 
-/// Reads `r=...,s=...,i=...`, and perhaps extensions, of which none is mandatory here.
+/// Parses `r=...,s=...,i=...`. Trailing optional extensions are ignored.
 fn challenge(said: &str, nonce: &str) -> Result<Challenge, String> {
     let mut parts = said.split(',');
     let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name));

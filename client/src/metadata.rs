@@ -1,4 +1,4 @@
-//! What is known of topics, and of where they live.
+//! Cache of topic metadata and partition owners.
 
 use millpond_wire::messages::{Code, Failure, MetadataReply, Setting};
 use std::{
@@ -7,21 +7,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A topic as it was when last asked for.
+/// Cached metadata of a topic.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicMeta {
     pub(crate) name: Arc<str>,
     pub(crate) topic_id: u64,
     /// The endpoint of each partition's owner.
     pub(crate) owners: Vec<Arc<str>>,
-    /// The endpoint of a replica of each partition that stands where this client does, where its owner does not.
+    /// For each partition, the endpoint of a replica in the client's rack, if the owner is in another rack.
     pub(crate) near: Vec<Option<Arc<str>>>,
-    /// The largest batch that it takes, in bytes.
+    /// The topic's maximum batch size, in bytes.
     pub(crate) batch_bytes_max: usize,
     learnt: Instant,
 }
 
-/// The largest batch that a topic takes if its settings do not say, in bytes.
+/// Maximum batch size in bytes if the topic's settings do not specify one.
 const BATCH_BYTES_MAX: usize = 1024 * 1024 + 12;
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ struct Known {
     endpoints: Arc<Vec<Arc<str>>>,
 }
 
-/// See the module. Holds topics that were asked for by name, or all; they are few enough to be kept.
+/// The metadata cache. Holds every topic that was fetched; topics are few enough to need no eviction.
 pub(crate) struct Cache {
     age_max: Duration,
     known: Mutex<Known>,
@@ -45,7 +45,7 @@ impl Cache {
         self.known.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Takes in an answer. Topics that the server says are not there are forgotten.
+    /// Updates the cache from a metadata response. Topics reported as missing are removed.
     pub(crate) fn learn(&self, reply: &MetadataReply) {
         let endpoints: Vec<Arc<str>> = reply.endpoints.iter().map(|e| endpoint_name(&e.host, e.port)).collect();
         let mut known = self.lock();
@@ -65,7 +65,7 @@ impl Cache {
             };
             let name: Arc<str> = topic.name.as_str().into();
             if known.topics.get(&name).is_some_and(|known| known.topic_id > topic.topic_id) {
-                // Ids only grow: whoever says so has not heard of the topic that was created anew.
+                // Topic ids only increase, so this server has not yet seen that the topic was recreated.
                 continue;
             }
             let batch_bytes_max = batch_bytes_max(&topic.settings);
@@ -78,28 +78,28 @@ impl Cache {
         }
     }
 
-    /// What is known of a topic, if it is young enough.
+    /// Returns a topic's metadata unless it has expired.
     pub(crate) fn topic(&self, name: &str) -> Option<Arc<TopicMeta>> {
         self.topic_of_any_age(name).filter(|t| t.learnt.elapsed() < self.age_max)
     }
 
-    /// What is known of a topic.
+    /// Returns a topic's metadata even if it has expired.
     pub(crate) fn topic_of_any_age(&self, name: &str) -> Option<Arc<TopicMeta>> {
         self.lock().topics.get(name).cloned()
     }
 
-    /// Forgets a topic.
+    /// Removes a topic from the cache.
     pub(crate) fn forget(&self, name: &str) {
         self.lock().topics.remove(name);
     }
 
-    /// Every core of every node.
+    /// Returns the endpoints of all cores of all nodes.
     pub(crate) fn endpoints(&self) -> Arc<Vec<Arc<str>>> {
         Arc::clone(&self.lock().endpoints)
     }
 }
 
-/// The endpoint that answers for a partition, where whoever refuses to says which.
+/// Returns the owner's endpoint from a `NotOwner` error, if the error names one.
 pub(crate) fn redirection(failure: &Failure) -> Option<Arc<str>> {
     (failure.code() == Code::NotOwner && failure.port != 0).then(|| endpoint_name(&failure.host, failure.port))
 }

@@ -1,4 +1,4 @@
-//! How a connection begins: TLS, hello, and who the client is. Nothing else is on its way meanwhile, so this is one request after the other.
+//! Connection setup: TLS handshake, `Hello` and authentication. Requests are sent one at a time, before any other traffic.
 
 use crate::{
     conn::{ConnConfig, End, FRAME_BYTES_MAX},
@@ -21,14 +21,14 @@ use tokio::{
 pub(crate) struct Opened {
     pub(crate) stream: TcpStream,
     pub(crate) tls: Option<Session>,
-    /// What has come and is not read.
+    /// Received bytes that are not decoded yet.
     pub(crate) buf: BytesMut,
 }
 
-/// Connects, says hello and logs in.
+/// Connects, performs the handshake and authenticates.
 pub(crate) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, End> {
     let mut stream = TcpStream::connect(endpoint).await.map_err(|e| e.to_string())?;
-    // Small requests must not wait for one another's acknowledgement.
+    // Disable Nagle's algorithm, so that small requests do not wait for TCP acknowledgements.
     stream.set_nodelay(true).map_err(|e| e.to_string())?;
     let tls = match &config.tls {
         None => None,
@@ -56,12 +56,12 @@ pub(crate) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, 
 }
 
 impl Opened {
-    /// Shows who the client is, and sees that the server knows it.
+    /// Authenticates the client and verifies the server's signature.
     async fn log_in(&mut self, user: &login::User) -> Result<(), End> {
         let (exchange, message) = user.begin()?;
         let first = Login { mechanism: login::MECHANISM.into(), message: message.into() };
         let LoginReply { message } = self.ask(Kind::Login, &first).await?;
-        // Takes milliseconds, the first time.
+        // Key derivation takes milliseconds unless it is cached.
         let proving = tokio::task::spawn_blocking(move || exchange.prove(&message));
         let (proven, message) = proving.await.map_err(|e| e.to_string())??;
         let LoginReply { message } = self.ask(Kind::Login, &Login { mechanism: String::new(), message: message.into() }).await?;

@@ -5,13 +5,13 @@ use crate::{admin::OffsetSpec, client::Client, error::Result, fetch::Isolation};
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// The first record still there.
+    /// The log start offset.
     Earliest,
-    /// After the last committed record, as of now; before the first transaction that is open, where these are not read.
+    /// The offset after the last committed record, or the last stable offset with read-committed isolation.
     Latest,
     /// This offset.
     Offset(u64),
-    /// So many offsets before [`Position::Latest`], but not before [`Position::Earliest`].
+    /// This many offsets before [`Position::Latest`], but not before [`Position::Earliest`].
     Last(u64),
     /// A time in milliseconds since 1970.
     ///

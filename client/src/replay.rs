@@ -28,7 +28,7 @@ use std::{
 };
 use tokio_stream::Stream;
 
-/// How long the server may wait for the rest of a stretch that is known to be there.
+/// How long the server may hold a fetch while waiting for the rest of the range.
 const WAIT: Duration = Duration::from_millis(500);
 
 /// Reads a range of a topic's history. Created by [`Client::replay`].
@@ -100,32 +100,33 @@ impl Replay {
         self
     }
 
-    /// Memory for what was fetched and not read yet, in bytes; at least 128 KiB for each partition. Default: 64 MiB.
+    /// Sets the size of the prefetch buffer in bytes. Each partition gets at least 128 KiB. Default: 64 MiB.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.buffer_bytes = bytes;
         self
     }
 
-    /// What one fetch asks of one partition, in bytes: 64 KiB to 8 MiB. Default: 4 MiB.
+    /// Sets the maximum bytes per partition in one fetch: 64 KiB to 8 MiB. Default: 4 MiB.
     pub fn fetch_bytes(mut self, bytes: usize) -> Self {
         self.fetch_bytes = bytes.clamp(64 * 1024, 8 * 1024 * 1024);
         self
     }
 
-    /// Fetches under way per core: 1 to 64. Default: 4.
+    /// Sets the maximum in-flight fetches per core: 1 to 64. Default: 4.
     pub fn concurrency(mut self, fetches: usize) -> Self {
         self.strands = fetches.clamp(1, 64);
         self
     }
 
-    /// What of transactions is read. Default: [`Isolation::ReadCommitted`]; then the stretch ends before the first transaction that is open, and an offset behind that,
-    /// given to [`Replay::to`], is waited for.
+    /// Sets the isolation level. Default: [`Isolation::ReadCommitted`].
+    ///
+    /// With read-committed the range ends at the last stable offset. If [`Replay::to`] names a later offset, the replay waits for it.
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.isolation = isolation;
         self
     }
 
-    /// All records: those of one partition in order, partitions as they come.
+    /// Streams the records, in order within each partition. Partitions are interleaved as they arrive.
     ///
     /// # Errors
     /// If the topic or a partition does not exist, or the range ends before it starts.
@@ -134,7 +135,7 @@ impl Replay {
         Ok(ReplayRecords { reader: Reader::new(Arc::new(fetcher)), progress, ended: false })
     }
 
-    /// Whole batches, not decoded: the fastest way, and the one to copy with.
+    /// Streams whole batches without decoding them. This is the fastest mode and the best for copying.
     ///
     /// A batch may contain records outside the range; [`RecordBatch::records`] leaves those out.
     ///
@@ -145,7 +146,7 @@ impl Replay {
         Ok(ReplayBatches { reader: Reader::new(Arc::new(fetcher)), progress, ended: false })
     }
 
-    /// All records, those of all partitions merged by their timestamps. Where the timestamps of one partition go backwards its own order is kept.
+    /// Streams the records of all partitions merged by timestamp. Each partition keeps its offset order even if its timestamps decrease.
     ///
     /// # Errors
     /// If the topic or a partition does not exist, or the range ends before it starts.
@@ -165,7 +166,7 @@ impl Replay {
             return Err(Error::Invalid(format!("{} has {} partitions, there is no {none}", self.topic, meta.owners.len())));
         }
         let at = |position| partitions.iter().map(|p| (*p, position)).collect::<Vec<_>>();
-        // Only 0 and later can be looked up.
+        // Negative timestamps cannot be looked up.
         let first = if matches!(self.from, Position::Time(..0)) { Position::Earliest } else { self.from };
         let from = resolve(&self.client, self.isolation, &self.topic, &at(first)).await?;
         // Records before the end time may lie anywhere up to the end.
@@ -205,7 +206,7 @@ fn time_of(position: Position) -> Option<i64> {
     if let Position::Time(ms) = position { Some(ms) } else { None }
 }
 
-/// How far a replay is.
+/// Progress of a replay.
 #[derive(Debug)]
 struct Progress {
     handles: Vec<Arc<Handle>>,
@@ -225,7 +226,7 @@ impl Progress {
 macro_rules! stream_of {
     ($name:ident, $item:ty, $poll:expr) => {
         impl $name {
-            /// The next one; `None` at the end, and after an error.
+            /// Returns the next item, or `None` at the end and after an error.
             pub async fn next(&mut self) -> Option<Result<$item>> {
                 poll_fn(|cx| self.poll_one(cx)).await
             }
@@ -236,7 +237,7 @@ macro_rules! stream_of {
                 self.progress.total()
             }
 
-            /// Offsets of the stretch that are behind, from 0 to [`Self::total`].
+            /// Number of offsets read so far, from 0 to [`Self::total`].
             #[must_use]
             pub fn passed(&self) -> u64 {
                 self.progress.passed()
@@ -268,7 +269,7 @@ macro_rules! stream_of {
     };
 }
 
-/// A stream of the records of a stretch; see [`Replay::records`]. It ends at the stretch's end or with the first error.
+/// The record stream returned by [`Replay::records`]. Ends at the end of the range or after the first error.
 pub struct ReplayRecords {
     reader: Reader,
     progress: Progress,
@@ -277,7 +278,7 @@ pub struct ReplayRecords {
 
 stream_of!(ReplayRecords, ConsumerRecord, |this: &mut Self, cx: &mut Context<'_>| this.reader.poll_record(cx));
 
-/// A stream of the batches of a stretch; see [`Replay::batches`]. It ends at the stretch's end or with the first error.
+/// The batch stream returned by [`Replay::batches`]. Ends at the end of the range or after the first error.
 pub struct ReplayBatches {
     reader: Reader,
     progress: Progress,
@@ -286,7 +287,7 @@ pub struct ReplayBatches {
 
 stream_of!(ReplayBatches, RecordBatch, |this: &mut Self, cx: &mut Context<'_>| this.reader.poll_batch(cx));
 
-/// A stream of the records of a stretch in the order of time; see [`Replay::merged`].
+/// The timestamp-ordered record stream returned by [`Replay::merged`].
 pub struct ReplayMerged {
     fetcher: Fetcher,
     progress: Progress,

@@ -1,4 +1,4 @@
-//! TLS of a client's connections.
+//! TLS for client connections.
 
 use bytes::{Buf, BytesMut};
 use rustls::{
@@ -16,26 +16,26 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Bytes that are received at a time.
+/// Size of a socket read, in bytes.
 const RECEIVE_BYTES: usize = 64 * 1024;
 
-/// Whom a client takes for its server; connections are encrypted. Cheap to clone.
+/// Client TLS configuration, including the trusted certificate authorities. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
-    /// Trusts servers whose certificates are for the host that is connected to, and that an authority in this PEM file has signed.
+    /// Trusts server certificates that match the host name and are signed by a certificate authority in this PEM file.
     ///
     /// # Errors
-    /// If the file cannot be read, or has no good certificate in it.
+    /// If the file cannot be read or contains no valid certificate.
     pub fn with_authority(file: impl AsRef<Path>) -> io::Result<Self> {
         Self::read(file.as_ref(), None)
     }
 
-    /// The same for whoever looks after the cluster: it shows the certificate of a node, PEM, with its key, and may do everything.
+    /// Like `with_authority`, but also presents a node's certificate and key (PEM), which grants full access. For cluster operators.
     ///
     /// # Errors
-    /// If a file cannot be read, or is not what it should be.
+    /// If a file cannot be read or is invalid.
     pub fn as_node(authority: impl AsRef<Path>, cert: impl AsRef<Path>, key: impl AsRef<Path>) -> io::Result<Self> {
         Self::read(authority.as_ref(), Some((cert.as_ref(), key.as_ref())))
     }
@@ -59,14 +59,14 @@ impl Tls {
     }
 }
 
-/// The TLS side of one connection; it does no I/O by itself but through the stream that it is given.
+/// TLS state of one connection. All I/O goes through the stream passed to each call.
 pub(crate) struct Session {
     tls: ClientConnection,
     /// Received and still encrypted.
     received: BytesMut,
 }
 
-/// A socket that takes what it can.
+/// A non-blocking `Write` adapter for a socket.
 struct Try<'a>(&'a TcpStream);
 
 impl Write for Try<'_> {
@@ -88,7 +88,7 @@ fn refused(error: rustls::Error) -> io::Error {
 }
 
 impl Session {
-    /// Shakes hands with the server at `endpoint`, which is `host:port`.
+    /// Performs the TLS handshake with the server at `endpoint` (`host:port`).
     pub(crate) async fn shake_hands(config: &Tls, endpoint: &str, stream: &mut TcpStream) -> io::Result<Self> {
         let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
@@ -113,21 +113,21 @@ impl Session {
                 while session.tls.wants_write() {
                     session.tls.write_tls(&mut alert)?;
                 }
-                // Why we end it; what ended it is what is reported.
+                // Sending the alert is best effort. The original error is returned.
                 let _ = stream.write_all(&alert).await;
                 return Err(error);
             }
         }
     }
 
-    /// Takes a few KiB at the most of what was received.
+    /// Feeds up to a few KiB of received bytes to rustls.
     fn hear(&mut self) -> io::Result<()> {
         let taken = self.tls.read_tls(&mut &self.received[..])?;
         self.received.advance(taken);
         self.tls.process_new_packets().map(drop).map_err(refused)
     }
 
-    /// Sends bytes, however long that takes.
+    /// Encrypts bytes and waits until all are written.
     pub(crate) async fn send_all(&mut self, stream: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
         self.put(bytes)?;
         let mut out = Vec::new();
@@ -137,7 +137,7 @@ impl Session {
         stream.write_all(&out).await
     }
 
-    /// Waits until something has come.
+    /// Waits for plaintext and appends it to `into`.
     pub(crate) async fn read(&mut self, stream: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
         loop {
             match self.receive(stream, into) {
@@ -152,7 +152,7 @@ impl Session {
         self.tls.writer().write_all(bytes)
     }
 
-    /// Writes what the socket takes of what is encrypted. `WouldBlock` if that is not all.
+    /// Writes pending ciphertext to the socket. Returns `WouldBlock` if some remains.
     pub(crate) fn flush(&mut self, stream: &TcpStream) -> io::Result<()> {
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut Try(stream)) {
@@ -164,9 +164,9 @@ impl Session {
         Ok(())
     }
 
-    /// Reads what has come, once. `Ok(0)` is the end of the stream; `WouldBlock` says that nothing is there.
+    /// Reads and decrypts once, without blocking. Returns `Ok(0)` at end of stream and `WouldBlock` if no plaintext is available.
     pub(crate) fn receive(&mut self, stream: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
-        // What came with the end of the handshake is here already.
+        // Bytes that arrived with the end of the handshake may already be buffered.
         if self.received.is_empty() {
             self.received.reserve(RECEIVE_BYTES);
             if stream.try_read_buf(&mut self.received)? == 0 {
@@ -178,11 +178,11 @@ impl Session {
             self.hear()?;
             self.decrypted(into)?;
         }
-        // A record that is not whole is nothing yet.
+        // An incomplete TLS record yields no plaintext.
         if into.len() == before { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(into.len() - before) }
     }
 
-    /// Takes what is decrypted.
+    /// Moves all available plaintext to `into`.
     fn decrypted(&mut self, into: &mut BytesMut) -> io::Result<()> {
         loop {
             let mut reader = self.tls.reader();

@@ -1,4 +1,4 @@
-//! How to consume: every setting with its default.
+//! Consumer settings and their defaults.
 
 use super::{Consumer, Rebalance};
 use crate::{
@@ -28,7 +28,7 @@ impl fmt::Debug for Settings {
     }
 }
 
-/// How to consume. Made by [`Client::consumer`].
+/// Builder for a consumer. Created by [`Client::consumer`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `build`"]
 pub struct ConsumerBuilder {
@@ -62,76 +62,76 @@ impl ConsumerBuilder {
         Self { client, topics: Vec::new(), settings }
     }
 
-    /// The consumer group: its members share the partitions of their topics, and its positions are kept at the server.
+    /// Sets the consumer group. Its members share the partitions of their topics, and the server stores its committed offsets.
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.settings.group = Some(name.into());
         self
     }
 
-    /// Topics to read; with a group as a member of it, else all partitions that they have now.
+    /// Adds topics to read. With a group the consumer subscribes to them; otherwise it reads all their current partitions.
     pub fn topics<T: Into<String>>(mut self, topics: impl IntoIterator<Item = T>) -> Self {
         self.topics.extend(topics.into_iter().map(Into::into));
         self
     }
 
-    /// What to do where a position is not, or no longer, in the log. Default: [`OffsetReset::Latest`].
+    /// Sets the policy for offsets that are out of range. Default: [`OffsetReset::Latest`].
     pub fn offset_reset(mut self, reset: OffsetReset) -> Self {
         self.settings.reset = reset;
         self
     }
 
-    /// Where to begin in partitions of which nothing was committed. Default: as [`ConsumerBuilder::offset_reset`] says.
+    /// Sets the start position for partitions without a committed offset. Default: follows [`ConsumerBuilder::offset_reset`].
     pub fn start(mut self, position: Position) -> Self {
         self.settings.start = Some(position);
         self
     }
 
-    /// What of transactions is read. Default: [`Isolation::ReadCommitted`] (Kafka's clients: the other one).
+    /// Sets the isolation level. Default: [`Isolation::ReadCommitted`] (Kafka's clients default to read-uncommitted).
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.settings.limits.isolation = isolation;
         self
     }
 
-    /// How often positions are committed without being told to; `None` for never. Default: every 5 s, and when a partition is given up.
+    /// Sets the auto-commit interval; `None` disables auto-commit. Default: every 5 s, and when a partition is revoked.
     pub fn auto_commit(mut self, every: Option<Duration>) -> Self {
         self.settings.auto_commit = every;
         self
     }
 
-    /// A member that is silent for so long is taken for dead; 1 s to 30 minutes. Default: 45 s.
+    /// Sets how long a member may miss heartbeats before it is removed from the group: 1 s to 30 minutes. Default: 45 s.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.settings.session_timeout = timeout.clamp(Duration::from_secs(1), Duration::from_secs(1_800));
         self
     }
 
-    /// Memory for what was fetched and not read yet, in bytes; at least 128 KiB for each partition. Default: 32 MiB.
+    /// Sets the size of the prefetch buffer in bytes. Each partition gets at least 128 KiB. Default: 32 MiB.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.settings.limits.buffer_bytes = bytes;
         self
     }
 
-    /// What one fetch asks of one partition at most, in bytes: 64 KiB to 8 MiB. Default: 1 MiB.
+    /// Sets the maximum bytes per partition in one fetch: 64 KiB to 8 MiB. Default: 1 MiB.
     pub fn fetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.limits.part_bytes_max = bytes.clamp(64 * 1024, 8 * 1024 * 1024);
         self
     }
 
-    /// How long the server holds a fetch back while there are no records; up to 60 s. They are sent as soon as there are some. Default: 500 ms.
+    /// Sets how long the server may hold a fetch while there are no records, up to 60 s. Records are sent as soon as they arrive. Default: 500 ms.
     pub fn fetch_wait(mut self, wait: Duration) -> Self {
         self.settings.limits.wait = wait.min(Duration::from_secs(60));
         self
     }
 
-    /// Is told what a member of a group gets and gives up. It is called between two heartbeats and must not block.
+    /// Sets a listener for assignment changes. It is called between heartbeats and must not block.
     pub fn on_rebalance(mut self, listener: impl Fn(Rebalance<'_>) + Send + Sync + 'static) -> Self {
         self.settings.listener = Some(Arc::new(listener));
         self
     }
 
-    /// Makes the consumer. Without topics it reads nothing until [`Consumer::subscribe`] or [`Consumer::assign`].
+    /// Builds the consumer. Without topics it reads nothing until [`Consumer::subscribe`] or [`Consumer::assign`].
     ///
     /// # Errors
-    /// If there is no group and one of the topics is not there. A group waits for topics to be created.
+    /// If there is no group and a topic does not exist. A group waits for topics to be created.
     pub async fn build(self) -> Result<Consumer> {
         let Self { client, topics, settings } = self;
         let start = match (settings.start, settings.reset) {

@@ -1,12 +1,11 @@
-//! A member of a consumer group: it tells the server what it owns, learns what it should own, and makes the one the other.
+//! Consumer group membership: reports the owned partitions in heartbeats and reconciles them with the server's assignment.
 //!
 //! ```text
 //!   heartbeat -> should own -> give up what it should not: stop, commit, heartbeat at once
 //!                           -> take what it should: positions from the group, or where to start, then fetch
 //! ```
 //!
-//! A partition is given up before anybody else gets it; who has it next finds the position that was committed. A member that the server has
-//! forgotten, or fenced, stops reading everything at once and joins again under its old id.
+//! A partition is revoked before another member receives it, so the next owner sees the committed offset. An unknown or fenced member immediately stops reading and rejoins with the same id.
 
 use super::{Rebalance, Shared, TopicPartition};
 use crate::{
@@ -23,10 +22,10 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// Wait after a heartbeat that failed for good, before the next.
+/// Delay before the next heartbeat after one has failed despite retries.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether the server does not know this member, or not by this epoch.
+/// Whether the server rejected this member as unknown or fenced.
 pub(super) fn is_forgotten(error: &Error) -> bool {
     matches!(error.code(), Some(Code::UnknownMember | Code::FencedMember | Code::UnknownGroup))
 }
@@ -43,11 +42,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             }
             Err(error) if is_forgotten(&error) => {
                 shared.lose_all();
-                // A fresh join that is refused again and again must not be a storm.
+                // Back off after a rejected join to avoid a retry storm.
                 if epoch == 0 { FAILED_PAUSE } else { Duration::ZERO }
             }
             Err(error) => {
-                // It has been tried for as long as a call may take: others may have been given everything.
+                // Heartbeats failed for the whole API timeout, so the partitions may have been reassigned.
                 shared.lose_all();
                 shared.fetcher.tell(error);
                 FAILED_PAUSE
@@ -75,21 +74,20 @@ impl Shared {
         }
     }
 
-    /// Commits what was processed; the reader is told if that fails.
+    /// Commits the processed offsets and reports a failure to the reader.
     async fn commit_processed(&self, handles: &[Arc<Handle>]) {
-        // Heartbeats must go on: a commit that takes too long is repeated with the next one.
-        // Only this task ends a membership.
+        // Heartbeats must continue, so a slow commit times out and the next commit covers its offsets. Only this task ends a membership.
         let committing = self.commit(self.membership(), handles, Handle::processed);
         match timeout(self.settings.session_timeout / 3, committing).await {
             Ok(Ok(())) => {}
-            // The next heartbeat tells so, too, and everything is read again from what was committed before.
+            // The next heartbeat gets the same error, and reading restarts from the last committed offsets.
             Ok(Err(error)) if is_forgotten(&error) => {}
             Ok(Err(error)) => self.fetcher.tell(error),
             Err(_) => tracing::warn!(group = self.settings.group, "a commit took too long and is repeated later"),
         }
     }
 
-    /// Gives up and takes partitions. True if any was given up: the server wants to know at once.
+    /// Revokes and acquires partitions to match the assignment. Returns true if any was revoked, which requires an immediate heartbeat.
     async fn reconcile(&self, assigned: &[TopicPartitions]) -> bool {
         let mut wanted: BTreeSet<TopicPartition> = BTreeSet::new();
         for topic in assigned {
@@ -107,7 +105,7 @@ impl Shared {
                 self.commit_processed(&handles).await;
             }
             self.tell_listener(Rebalance::Revoked(&parts));
-            // What it should take is taken after the next heartbeat, which has no time to lose.
+            // Acknowledge the revocation first. New partitions are acquired after the next heartbeat.
             return true;
         }
         let new: Vec<TopicPartition> = {
@@ -119,16 +117,16 @@ impl Shared {
         }
         match timeout(self.settings.session_timeout / 3, self.take(&new)).await {
             Ok(Ok(())) => self.tell_listener(Rebalance::Assigned(&new)),
-            // They are still assigned: the next heartbeat leads here again.
+            // The partitions stay assigned, so this is retried after the next heartbeat.
             Ok(Err(error)) => self.fetcher.tell(error),
             Err(_) => tracing::warn!(group = self.settings.group, "positions were not told in time and are asked for again"),
         }
         false
     }
 
-    /// Begins to read partitions where the group has left off.
+    /// Starts reading partitions from the group's committed offsets.
     async fn take(&self, new: &[TopicPartition]) -> Result<()> {
-        // A commit of an earlier membership may still be on its way: the group has left off where it leads to, or it comes to nothing.
+        // A commit from an earlier membership may still be in flight. Wait for it to succeed or fail before fetching the committed offsets.
         let _none = self.committing.lock().await;
         let mut topics: BTreeMap<&Arc<str>, Vec<u32>> = BTreeMap::new();
         new.iter().for_each(|(topic, partition)| topics.entry(topic).or_default().push(*partition));
@@ -168,7 +166,7 @@ impl Shared {
         Ok(reply.positions.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
 
-    /// Where to begin in partitions without a committed position.
+    /// Resolves the start offsets of partitions without a committed offset.
     async fn starts(&self, topic: &Arc<str>, fresh: &[u32]) -> Result<HashMap<u32, u64>> {
         let Some(first) = fresh.first() else { return Ok(HashMap::new()) };
         let Some(start) = self.settings.start else {
@@ -179,7 +177,7 @@ impl Shared {
         Ok(fresh.iter().copied().zip(resolve(&self.client, self.settings.limits.isolation, topic, &asked).await?).collect())
     }
 
-    /// The server has given everything to others, or may have.
+    /// Drops all partitions and ends the membership, because the server may have reassigned them.
     fn lose_all(&self) {
         let lost = {
             let mut state = self.lock();
@@ -187,7 +185,7 @@ impl Shared {
             std::mem::take(&mut state.owned)
         };
         lost.values().for_each(|h| self.fetcher.remove(h));
-        // From here on nothing of them is handed out.
+        // No more records of these partitions are delivered after this point.
         self.memberships.fetch_add(1, Ordering::AcqRel);
         if lost.is_empty() {
             return;

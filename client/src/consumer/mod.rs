@@ -1,16 +1,14 @@
-//! Consuming: records as they are produced, from partitions of one's own choice or shared out by a consumer group.
+//! The consumer: reads records as they are produced, from partitions assigned manually or by a consumer group.
 //!
-//! The reader's calls hand out what was fetched ahead; in a group, one task per consumer, the [`member`], sends heartbeats, takes
-//! and gives up partitions, and commits.
+//! Read calls return prefetched records. In a group, one task per consumer ([`member`]) sends heartbeats, acquires and revokes partitions, and commits offsets.
 //!
-//! A *membership* begins when the group takes a consumer in, and ends when it takes it for dead. What was read in one is committed in
-//! that one or never: in the next one it goes on from where the group is by then, and a position from before would be one that it
-//! goes back behind later.
+//! A *membership* begins when the consumer joins the group and ends when the group removes it. Offsets read in one membership are never committed in another. The next membership resumes from the group's committed offsets, so its commits could move back behind such a stale offset.
 //!
-//! A record counts as processed when the next one is asked for. What is committed without being told to, in intervals and when
-//! a partition is given up, is what was processed: after a crash a record may come again, and none is passed over.
+//! A record counts as processed when the next one is requested. Auto-commit runs periodically and on revocation, and commits only processed records. After a crash, records may be redelivered but are never skipped.
 //!
-//! In reading order: `builder` every setting · this file · `member` the group.
+//! - `builder`: settings
+//! - this file: the consumer API
+//! - `member`: group membership
 
 mod builder;
 mod member;
@@ -43,25 +41,25 @@ use tokio_stream::Stream;
 /// A partition of a topic.
 pub type TopicPartition = (Arc<str>, u32);
 
-/// A change of what a member of a group reads.
+/// A change to a group member's assignment.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Rebalance<'a> {
-    /// It reads these, too, from now on.
+    /// These partitions were added to the assignment.
     Assigned(&'a [TopicPartition]),
-    /// It has given these up; what was processed of them has been committed if it commits by itself.
+    /// These partitions were revoked. With auto-commit, their processed offsets have been committed.
     Revoked(&'a [TopicPartition]),
-    /// It was taken for dead, and others may be reading these already: nothing more of them can be committed.
+    /// The member was removed from the group. Other members may already be reading these partitions, and their offsets can no longer be committed.
     Lost(&'a [TopicPartition]),
 }
 
 struct State {
     owned: BTreeMap<TopicPartition, Arc<Handle>>,
-    /// Subscribed to as a member of the group.
+    /// The subscribed topics.
     topics: Vec<String>,
-    /// Whether it is, or is to become, a member.
+    /// Whether the consumer is a group member or is joining.
     subscribed: bool,
-    /// From the last heartbeat; 0 while it is no member.
+    /// Member epoch from the last heartbeat; 0 while not a member.
     epoch: i64,
 }
 
@@ -71,12 +69,11 @@ struct Shared {
     fetcher: Arc<Fetcher>,
     member_id: String,
     state: Mutex<State>,
-    /// Wakes the member: subscriptions have changed.
+    /// Wakes the member task when the subscription changes.
     wake: Notify,
-    /// Memberships that have ended. Grows when nothing more of one can be handed out.
+    /// Number of ended memberships. Incremented once no more records of a membership can be delivered.
     memberships: AtomicU64,
-    /// One commit at a time, so that an older one does not overtake a newer one; and none while positions are asked for, so that they are
-    /// those of the last commit.
+    /// Serializes commits, so that an older one cannot overtake a newer one. Also held while fetching committed offsets, so that they reflect the last commit.
     committing: tokio::sync::Mutex<()>,
 }
 
@@ -98,7 +95,7 @@ pub struct Consumer {
     reader: Reader,
     shared: Arc<Shared>,
     member: Option<JoinHandle<()>>,
-    /// The membership that the last records handed out belong to, or a later one.
+    /// The membership in which the last records were delivered, or a later one.
     read_in: u64,
 }
 
@@ -116,7 +113,7 @@ impl Drop for Consumer {
         let shared = Arc::clone(&self.shared);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                // Who cannot say goodbye is taken for dead when its session is over.
+                // If leaving fails, the group removes the member when its session expires.
                 let _ = shared.leave().await;
             });
         }
@@ -127,7 +124,7 @@ impl Stream for Consumer {
     type Item = Result<ConsumerRecord>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        // Whoever asks for more is done with what there was.
+        // Requesting the next record marks the previous ones as processed.
         self.reader.process();
         self.read_in = self.shared.membership();
         self.reader.poll_record(cx)
@@ -151,8 +148,9 @@ impl Consumer {
         Self { reader: Reader::new(fetcher), shared: Arc::new(shared), member: None, read_in: 0 }
     }
 
-    /// The next record. Waits for one. An error does not end the stream: reading goes on where it can. `None` only after
-    /// [`Consumer::close`] has begun.
+    /// Waits for the next record.
+    ///
+    /// An error does not end the stream: reading continues where possible. Returns `None` only after [`Consumer::close`] has started.
     pub async fn next(&mut self) -> Option<Result<ConsumerRecord>> {
         self.reader.process();
         poll_fn(|cx| {
@@ -162,7 +160,7 @@ impl Consumer {
         .await
     }
 
-    /// The next whole batch, not decoded. Records of a batch that [`Consumer::next`] has begun do not come again.
+    /// Waits for the next batch and returns it undecoded. A batch that [`Consumer::next`] has started is not returned again.
     pub async fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         self.reader.process();
         poll_fn(|cx| {
@@ -172,16 +170,16 @@ impl Consumer {
         .await
     }
 
-    /// The value of the next record as JSON, with the record.
+    /// Returns the next record together with its value parsed as JSON.
     pub async fn next_json<T: DeserializeOwned>(&mut self) -> Option<Result<(T, ConsumerRecord)>> {
         let record = self.next().await?;
         Some(record.and_then(|record| Ok((record.json()?, record))))
     }
 
-    /// Up to `max` records: waits up to `timeout` for the first, then takes what is there.
+    /// Returns up to `max` records. Waits up to `timeout` for the first, then takes only buffered records.
     ///
     /// # Errors
-    /// The first error met; records before it are returned, and it with the next call that meets it first.
+    /// If an error occurs before the first record. Otherwise the records are returned and the error is deferred to a later call.
     pub async fn poll(&mut self, max: usize, timeout: Duration) -> Result<Vec<ConsumerRecord>> {
         let mut records = Vec::new();
         let Ok(first) = tokio::time::timeout(timeout, self.next()).await else { return Ok(records) };
@@ -200,10 +198,10 @@ impl Consumer {
         Ok(records)
     }
 
-    /// Reads these topics as a member of the group, instead of those before. Who reads which partition is the server's to say.
+    /// Subscribes to these topics as a group member, replacing the previous subscription. The server assigns the partitions.
     ///
     /// # Errors
-    /// If the consumer has no group, or partitions of its own choice.
+    /// If the consumer has no group or has manually assigned partitions.
     pub fn subscribe<T: Into<String>>(&mut self, topics: impl IntoIterator<Item = T>) -> Result<()> {
         if self.shared.settings.group.is_none() {
             return Err(Error::Invalid("a consumer without a group cannot subscribe: name a group, or assign partitions".into()));
@@ -222,10 +220,10 @@ impl Consumer {
         Ok(())
     }
 
-    /// Reads these partitions, too, from these positions; nobody else is kept from reading them.
+    /// Manually assigns additional partitions, starting at the given positions. The assignment is not exclusive.
     ///
     /// # Errors
-    /// If one is not there, or the consumer has subscribed.
+    /// If a partition does not exist or the consumer has subscribed.
     pub async fn assign(&mut self, topic: &str, partitions: &[(u32, Position)]) -> Result<()> {
         if self.member.is_some() {
             return Err(Error::Invalid("a consumer that has subscribed cannot choose its partitions".into()));
@@ -233,7 +231,7 @@ impl Consumer {
         self.shared.read_from(topic, partitions).await
     }
 
-    /// Reads all partitions that a topic has now, from this position.
+    /// Assigns all current partitions of a topic, starting at `position`.
     ///
     /// # Errors
     /// As [`Consumer::assign`].
@@ -243,15 +241,15 @@ impl Consumer {
         self.assign(topic, &all).await
     }
 
-    /// Goes on elsewhere in a partition that it reads. What was fetched before is dropped.
+    /// Moves the read position of an assigned partition and drops its prefetched records.
     ///
     /// # Errors
-    /// If it does not read this partition, or the position cannot be told.
+    /// If the partition is not assigned or the position cannot be resolved.
     pub async fn seek(&mut self, topic: &str, partition: u32, position: Position) -> Result<()> {
         self.shared.owned(topic, partition)?;
         let offset = resolve(&self.shared.client, self.shared.settings.limits.isolation, topic, &[(partition, position)]).await?[0];
         let owner = self.shared.client.topic(topic).await?.owners.get(partition as usize).cloned();
-        // Given up while the position was looked up: then there is nothing left to seek in.
+        // The partition may have been revoked during the lookup.
         let old = self.shared.owned(topic, partition)?;
         let owner = owner.ok_or_else(|| no_partition(topic, partition))?;
         self.shared.fetcher.remove(&old);
@@ -261,67 +259,65 @@ impl Consumer {
         Ok(())
     }
 
-    /// Reads no more of a partition until [`Consumer::resume`].
+    /// Pauses a partition until [`Consumer::resume`].
     ///
     /// # Errors
-    /// If it does not read this partition.
+    /// If the partition is not assigned.
     pub fn pause(&mut self, topic: &str, partition: u32) -> Result<()> {
         self.shared.fetcher.pause(&self.shared.owned(topic, partition)?, true);
         Ok(())
     }
 
-    /// Reads it again.
+    /// Resumes a paused partition.
     ///
     /// # Errors
-    /// If it does not read this partition.
+    /// If the partition is not assigned.
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<()> {
         self.shared.fetcher.pause(&self.shared.owned(topic, partition)?, false);
         Ok(())
     }
 
-    /// The partitions that it reads now.
+    /// Returns the currently assigned partitions.
     #[must_use]
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.shared.lock().owned.keys().cloned().collect()
     }
 
-    /// Offset after the last record handed out of a partition; `None` if it does not read it.
+    /// Returns the offset after the last delivered record of a partition, or `None` if it is not assigned.
     #[must_use]
     pub fn position(&self, topic: &str, partition: u32) -> Option<u64> {
         Some(self.shared.owned(topic, partition).ok()?.delivered())
     }
 
-    /// Records between its positions and the ends of its partitions, as the last fetches told; `None` while something was not
-    /// heard of yet.
+    /// Returns the total lag in records as of the latest fetches, or `None` while any partition's end offset is unknown.
     #[must_use]
     pub fn lag(&self) -> Option<u64> {
         self.shared.lock().owned.values().map(|h| h.lag()).sum()
     }
 
-    /// Commits the position after every record handed out so far. It is synced when this returns.
+    /// Commits the offsets of all records delivered so far. The commit is durable when this returns.
     ///
     /// # Errors
-    /// If there is no group, or the group has given a partition to somebody else: its records will come again there.
+    /// If there is no group, or a partition was reassigned. Its records are then redelivered to the new owner.
     pub async fn commit(&self) -> Result<()> {
         let (membership, owned) = self.shared.holdings();
         self.shared.commit(membership, &owned, Handle::delivered).await
     }
 
-    /// Commits these positions: (topic, partition, the next offset to read). They are taken to come from what was handed out last.
+    /// Commits explicit offsets, given as (topic, partition, next offset to read). They are assumed to belong to the most recently delivered records.
     ///
     /// # Errors
-    /// As [`Consumer::commit`]; and if the group has taken this consumer for dead since records were handed out last, even if it is
-    /// a member again: then they come again.
+    /// As [`Consumer::commit`]. Also fails if the consumer was removed from the group since the last delivery, even if it has rejoined. The records are then redelivered.
     pub async fn commit_positions(&self, positions: impl IntoIterator<Item = (String, u32, u64)>) -> Result<()> {
         let kept = |(topic, partition, offset)| Kept { topic, partition, offset, ..Kept::default() };
         let _one = self.shared.committing.lock().await;
         self.shared.send_commit(self.read_in, &positions.into_iter().map(kept).collect::<Vec<_>>()).await
     }
 
-    /// Commits what was handed out, if it commits by itself, and leaves the group, so that others take over at once.
+    /// Commits the delivered offsets if auto-commit is enabled, then leaves the group so that other members take over immediately.
     ///
     /// # Errors
-    /// If the commit fails or the group cannot be left; the consumer is closed all the same.
+    /// If committing or leaving fails. The consumer is closed regardless.
     pub async fn close(mut self) -> Result<()> {
         let member = self.member.take();
         let Some(task) = member else {
@@ -330,7 +326,7 @@ impl Consumer {
             return kept;
         };
         task.abort();
-        // Aborted or ended, it does nothing any more.
+        // Wait for the task to stop; its result does not matter.
         let _ = task.await;
         let kept = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
         self.shared.fetcher.close();
@@ -353,17 +349,17 @@ impl Shared {
         found.ok_or_else(|| Error::Invalid(format!("this consumer does not read {topic}-{partition}")))
     }
 
-    /// Whether it commits without being told to.
+    /// Whether auto-commit is enabled.
     fn commits_by_itself(&self) -> bool {
         self.settings.group.is_some() && self.settings.auto_commit.is_some()
     }
 
-    /// The membership now. What is handed out from here on is not of an earlier one.
+    /// Returns the current membership number. Records delivered after this call never belong to an earlier one.
     fn membership(&self) -> u64 {
         self.memberships.load(Ordering::Acquire)
     }
 
-    /// What it reads, and in which membership.
+    /// Returns the current membership number and the handles of the assigned partitions.
     fn holdings(&self) -> (u64, Vec<Arc<Handle>>) {
         let state = self.lock();
         (self.membership(), state.owned.values().cloned().collect())
@@ -387,7 +383,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Commits positions that were not committed before, of partitions that were given to it in this membership.
+    /// Commits the offsets that have advanced, for partitions assigned during `membership`.
     async fn commit(&self, membership: u64, handles: &[Arc<Handle>], position: fn(&Handle) -> u64) -> Result<()> {
         let _one = self.committing.lock().await;
         let is_new = |h: &&Arc<Handle>| {
@@ -406,7 +402,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Sends positions that were read in this membership. The caller holds `committing`.
+    /// Sends a commit of offsets read during `membership`. The caller holds `committing`.
     async fn send_commit(&self, membership: u64, positions: &[Kept]) -> Result<()> {
         let Some(group) = &self.settings.group else {
             return Err(Error::Invalid("a consumer without a group has nowhere to commit to".into()));
@@ -418,7 +414,7 @@ impl Shared {
             let state = self.lock();
             (state.subscribed, state.epoch)
         };
-        // Never as somebody from outside: with nobody else in the group that would be taken, and come to light behind its back.
+        // Never fall back to committing as a non-member: an empty group would accept that, and its offsets would change without this consumer noticing.
         if subscribed && (epoch == 0 || membership != self.membership()) {
             let message = format!("this consumer is not, or no longer, the member of group {group} that read these records");
             let failure =
@@ -429,7 +425,7 @@ impl Shared {
         admin::commit(&self.client, group, member, epoch, positions).await
     }
 
-    /// A sign of life.
+    /// Sends a group heartbeat.
     async fn beat(&self, epoch: i64) -> Result<GroupHeartbeatReply> {
         let Some(group) = &self.settings.group else { return Err(Error::Invalid("a member without a group".into())) };
         let request = {

@@ -1,20 +1,18 @@
-//! What of transactions is read, and how records of those that were given up are left out.
+//! Isolation levels and the filtering of aborted transactions.
 //!
-//! A server that is asked for committed records tells them up to the first transaction that is open, and with each partition which of the others were given up: whose
-//! they were, and where they began. From there on what their producer has written is left out, up to the marker that ended them, as Kafka's clients do. What is told
-//! goes for the batches that it came with, and for no others.
+//! A read-committed fetch returns records up to the last stable offset and, per partition, the producer id and first offset of each aborted transaction. As in Kafka's clients, that producer's batches are skipped from the first offset to the abort marker. The list applies only to the batches of the same response.
 
 use millpond_batch::{Header, Marker};
 use millpond_wire::messages::AbortedTransaction;
 use std::collections::BTreeSet;
 
-/// What is read of transactions, as Kafka's `isolation.level`. Offsets are those of the log either way: what is left out leaves holes.
+/// The isolation level, as Kafka's `isolation.level`. Offsets are log offsets at both levels, so skipped records leave gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// Records that are of no transaction, and those of transactions that took effect. Nothing is read behind the first one that is open, until it ends.
+    /// Reads non-transactional records and committed transactions. Reading waits at the first open transaction until it ends.
     #[default]
     ReadCommitted,
-    /// All records, as they come, whatever becomes of their transactions.
+    /// Reads all records, including those of open and aborted transactions.
     ReadUncommitted,
 }
 
@@ -24,12 +22,12 @@ impl Isolation {
     }
 }
 
-/// Transactions that were given up, batch by batch in the order of a partition.
+/// Tracks aborted transactions while a partition's batches are read in order.
 #[derive(Debug, Default)]
 pub(crate) struct GivenUp {
-    /// Those whose beginning is not reached yet, the first one last.
+    /// Aborted transactions not reached yet, by descending first offset.
     ahead: Vec<AbortedTransaction>,
-    /// Producers in the middle of one.
+    /// Ids of the producers that are inside an aborted transaction.
     within: BTreeSet<u64>,
 }
 
@@ -39,7 +37,7 @@ impl GivenUp {
         Self { ahead: told, within: BTreeSet::new() }
     }
 
-    /// Whether nobody is told of the records in a batch. Batches come in order, and markers with them.
+    /// Whether a batch belongs to an aborted transaction. Must be called for all batches in order, including markers.
     pub(crate) fn holds(&mut self, header: &Header) -> bool {
         while let Some(begun) = self.ahead.pop_if(|aborted| aborted.first_offset < header.next_offset()) {
             self.within.insert(begun.producer_id);
@@ -47,7 +45,7 @@ impl GivenUp {
         header.is_transactional() && u64::try_from(header.producer_id).is_ok_and(|id| self.within.contains(&id))
     }
 
-    /// A marker of a producer was reached.
+    /// Handles a transaction marker. An abort marker ends the skipping of its producer.
     pub(crate) fn end(&mut self, header: &Header, marker: Marker) {
         if let (false, Ok(id)) = (marker.commit, u64::try_from(header.producer_id)) {
             self.within.remove(&id);
@@ -83,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_is_left_out_from_where_it_began_to_its_marker() {
+    fn skips_aborted_batches_from_first_offset_to_marker() {
         let told = |producer_id, first_offset| AbortedTransaction { producer_id, first_offset };
         let mut given_up = GivenUp::new(vec![told(1, 3), told(2, 1), told(1, 7)]);
         assert!(!given_up.holds(&data(1, 0, true)), "of a transaction before");

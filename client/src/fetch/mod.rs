@@ -1,16 +1,17 @@
-//! Fetching: what consumers and replays read through.
+//! The fetcher, which prefetches records for consumers and replays.
 //!
-//! Each partition that is read has a [`Part`](parts::Part); those that have room ask for more, as many together as live on one
-//! core. There is no task: replies are handled where they are read, in the connection's task, and the next request leaves from
-//! there, so that a stretch of history is one reply after the other without a wake-up between. Fetches have connections of
-//! their own, since they may wait long for records.
+//! Each partition being read has a [`Part`](parts::Part). Partitions with buffer space are fetched together, grouped by owning core. There is no fetcher task: the connection's task handles each response and sends the next request, so reading history needs no wake-ups in between. Fetches use dedicated connections because they may wait long for records.
 //!
 //! ```text
 //!   parts with room -> plan -> requests, at most `strands` per core -> replies -> chunks, per part in order -> reader
 //!          ^--------------------------------------------------------------------------- room, as chunks are taken
 //! ```
 //!
-//! In reading order: `parts` who may ask for what, pure · [`isolation`] what of transactions is read · `times` the time range of a replay · `reader` chunks to batches to records · `record` what a reader hands out.
+//! - `parts`: per-partition state and request planning, without I/O
+//! - [`isolation`]: filtering of aborted transactions
+//! - `times`: the time range of a replay
+//! - `reader`: decoding chunks into batches and records
+//! - `record`: the types returned to the application
 
 pub(crate) mod isolation;
 pub(crate) mod parts;
@@ -40,12 +41,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What to do with a partition whose position is not, or no longer, in the log.
+/// The policy for an offset that is out of range, as Kafka's `auto.offset.reset`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OffsetReset {
-    /// Go on with the first record still there.
+    /// Continue from the log start offset.
     Earliest,
-    /// Go on with what is produced from now on.
+    /// Continue from the end of the log.
     #[default]
     Latest,
     /// Return [`Error::NoPosition`].
@@ -62,17 +63,17 @@ impl OffsetReset {
     }
 }
 
-/// A partition that failed for good is tried again after this long; its reader hears of each failure.
+/// Delay before a partition is retried after a persistent failure. Each such failure is reported to the reader.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
 
 struct State {
     parts: Parts,
     errors: VecDeque<Error>,
     conns: HashMap<(Arc<str>, usize), Conn>,
-    /// Topics whose metadata are being asked for.
+    /// Topics with a metadata refresh in progress.
     refreshing: BTreeSet<Arc<str>>,
     reader: Option<Waker>,
-    /// When a timer will go off.
+    /// Deadline of the pending timer.
     timer: Option<Instant>,
     closed: bool,
 }
@@ -84,7 +85,7 @@ struct Shared {
     state: Mutex<State>,
 }
 
-/// See the module. Dropping it ends all fetches.
+/// Prefetches batches of a set of partitions. Dropping it cancels all fetches.
 pub(crate) struct Fetcher {
     shared: Arc<Shared>,
 }
@@ -109,7 +110,7 @@ impl Fetcher {
         Self { shared: Arc::new(Shared { client, limits, reset, state: Mutex::new(state) }) }
     }
 
-    /// Begins to read partitions: (handle, owner, first offset, offset to end before).
+    /// Starts fetching partitions, given as (handle, owner, first offset, exclusive end offset).
     pub(crate) fn add(&self, parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>) {
         let mut state = self.shared.lock();
         for (handle, owner, from, end) in parts {
@@ -118,7 +119,7 @@ impl Fetcher {
         self.shared.pump(state);
     }
 
-    /// The same for partitions that are read from a replica which need not lead, as long as it has something to say.
+    /// Adds partitions that are fetched from a same-rack follower for as long as it returns data.
     pub(crate) fn add_near(&self, parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>) {
         let mut state = self.shared.lock();
         for (handle, near, from, end) in parts {
@@ -126,20 +127,20 @@ impl Fetcher {
         }
     }
 
-    /// Stops reading a partition. What of it was fetched and not taken is dropped.
+    /// Stops fetching a partition and drops its buffered data.
     pub(crate) fn remove(&self, handle: &Arc<Handle>) {
         handle.revoke();
         self.shared.lock().parts.remove(handle.id);
     }
 
-    /// Fetches anew from the reader's position, after a while: what came is damaged.
+    /// Refetches from the reader's position after a delay. Used when fetched data is corrupt.
     pub(crate) fn refetch(&self, handle: &Arc<Handle>) {
         let mut state = self.shared.lock();
         state.parts.refetch(handle.id, Instant::now() + FAILED_PAUSE);
         self.shared.pump(state);
     }
 
-    /// Asks for no more of a partition and hands nothing of it out, or does again.
+    /// Pauses or resumes fetching and delivery of a partition.
     pub(crate) fn pause(&self, handle: &Arc<Handle>, paused: bool) {
         let mut state = self.shared.lock();
         state.parts.pause(handle.id, paused);
@@ -147,7 +148,7 @@ impl Fetcher {
         self.shared.pump(state);
     }
 
-    /// Hands the reader an error.
+    /// Queues an error for the reader.
     pub(crate) fn tell(&self, error: Error) {
         let mut state = self.shared.lock();
         state.errors.push_back(error);
@@ -188,7 +189,7 @@ impl Fetcher {
         Poll::Pending
     }
 
-    /// Ends all fetches.
+    /// Cancels all fetches.
     pub(crate) fn close(&self) {
         let mut state = self.shared.lock();
         state.closed = true;
@@ -196,7 +197,7 @@ impl Fetcher {
         let conns = std::mem::take(&mut state.conns);
         state.wake_reader();
         drop(state);
-        // Their callbacks take the lock.
+        // Dropping the connections runs callbacks that take the lock.
         drop(conns);
     }
 }
@@ -216,7 +217,7 @@ impl Shared {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Sends what can be asked for now.
+    /// Sends all fetch requests that are ready.
     fn pump(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         if state.closed {
             return;
@@ -289,7 +290,7 @@ impl Shared {
             let bytes = payload.split_to(got.len as usize);
             match got.failure {
                 None => {
-                    // Whoever reads committed records alone is not behind by those that are open.
+                    // With read-committed, open transactions do not count towards lag.
                     let is_committed = self.limits.isolation.is_committed();
                     let log_end = if is_committed { got.stable_offset.min(got.end_offset) } else { got.end_offset };
                     let arrived = Arrived { bytes, next: got.next_offset, log_end, aborted: got.aborted };
@@ -300,7 +301,7 @@ impl Shared {
                 }
                 Some(_) if state.parts.is_near(asked.0) => self.to_leader(state, asked.0, now),
                 Some(failure) if failure.code() == Code::OffsetOutOfRange => self.out_of_range(state, asked.0, &failure.message, now),
-                // Whoever has led the partition knows best who does.
+                // Follow the former leader's hint, which is the most recent information.
                 Some(failure) if redirection(&failure).is_some_and(|there| state.parts.redirect(asked.0, &order.endpoint, &there)) => {}
                 Some(failure) => self.failed(state, asked.0, Error::refused(DOING, failure), now),
             }
@@ -310,7 +311,7 @@ impl Shared {
         }
     }
 
-    /// A replica that need not lead is of no use: the leader is asked from here on.
+    /// Switches a partition from a failing or stalled follower to its leader.
     fn to_leader(self: &Arc<Self>, state: &mut State, id: u64, now: Instant) {
         let Some(part) = state.parts.part(id) else { return };
         let topic = Arc::clone(&part.handle.topic);
@@ -318,7 +319,7 @@ impl Shared {
         self.find_owners(state, topic);
     }
 
-    /// Asks where a topic lives now; its partitions go on as soon as that is known.
+    /// Refreshes a topic's metadata in the background. Its partitions resume as soon as their owners are known.
     fn find_owners(self: &Arc<Self>, state: &mut State, topic: Arc<str>) {
         if state.refreshing.insert(Arc::clone(&topic)) {
             let shared = Arc::clone(self);
@@ -326,7 +327,7 @@ impl Shared {
         }
     }
 
-    /// A fetch of a partition failed. What passes by itself is tried again; its reader hears of it when that takes too long.
+    /// Handles a failed fetch of a partition. Transient errors are retried, and reported to the reader only after the API timeout.
     fn failed(self: &Arc<Self>, state: &mut State, id: u64, error: Error, now: Instant) {
         let Some(part) = state.parts.part(id) else { return };
         let topic = Arc::clone(&part.handle.topic);
@@ -360,7 +361,7 @@ impl Shared {
         self.pump(state);
     }
 
-    /// The position of a partition is not in the log.
+    /// Applies the offset reset policy to a partition whose offset is out of range.
     fn out_of_range(self: &Arc<Self>, state: &mut State, id: u64, why: &str, now: Instant) {
         let Some(part) = state.parts.part(id) else { return };
         let handle = Arc::clone(&part.handle);
@@ -390,7 +391,7 @@ impl Shared {
     }
 }
 
-/// Whether a reply can be an answer to the request.
+/// Validates a fetch response against its request.
 fn check(order: &Order, reply: &FetchReply, payload: &Bytes) -> Result<()> {
     let senseless = |what: String| Error::Protocol { doing: DOING.into(), endpoint: order.endpoint.to_string(), what };
     if reply.partitions.len() != order.asked.len() {

@@ -1,10 +1,15 @@
-//! Which partitions may ask for more, and what was fetched of each. Pure: time is an argument.
+//! Per-partition fetch state and request planning. Pure: time is an argument.
 //!
-//! A part is in one place at a time: flying (a request is under way), resting (until a time), paused, full (its chunks
-//! wait to be taken), done (at its end), or idle: listed under its owner, to be asked for with the next request there.
+//! A partition is in one state at a time:
 //!
-//! Bounds: each part asks for `part_bytes` at a time, and not while `room_bytes` of it wait; together that is about
-//! `buffer_bytes`, but at least 128 KiB per part, and a batch that is larger is fetched whole.
+//! - in flight: a request is outstanding
+//! - backing off until a deadline
+//! - paused
+//! - full: its buffered chunks have not been taken
+//! - done: it has reached its end offset
+//! - idle: queued under its owner for the next request
+//!
+//! Bounds: each partition requests `part_bytes` at a time, and nothing while `capacity_bytes` of it are buffered. The total is about `buffer_bytes`, but at least 128 KiB per partition. A larger batch is fetched whole.
 
 use super::{isolation::Isolation, times::TimeRange};
 use bytes::Bytes;
@@ -18,54 +23,54 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Least that a part asks for, in bytes.
+/// Minimum fetch size per partition, in bytes.
 const PART_BYTES_MIN: usize = 64 * 1024;
-/// Most that one request asks for, in bytes.
+/// Maximum fetch size per request, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// So many owners in a row may each name another one before we wait a while: they have not heard of each other yet.
+/// Maximum consecutive redirects before backing off. Redirect loops occur while servers disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
-/// Most partitions of one request.
+/// Maximum number of partitions per request.
 const REQUEST_PARTS_MAX: usize = 1_000;
 
-/// A replica that need not lead is left after so many answers in a row without anything.
+/// Consecutive empty responses from a follower after which the fetcher falls back to the leader.
 const NEAR_NOTHING_MAX: u32 = 2;
 
-/// How to fetch.
+/// Fetch settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// What may be fetched and not taken, in bytes.
+    /// Size of the prefetch buffer, in bytes.
     pub(crate) buffer_bytes: usize,
-    /// Most that a part asks for at a time, in bytes.
+    /// Maximum fetch size per partition, in bytes.
     pub(crate) part_bytes_max: usize,
-    /// Requests under way per core.
+    /// Maximum in-flight requests per core, each on its own connection.
     pub(crate) strands: usize,
-    /// Partitions are spread over the strands; else each request asks for all that have room.
+    /// Whether partitions are spread over the concurrent requests. Otherwise each request includes all partitions with buffer space.
     pub(crate) spread: bool,
     /// How long the server may wait for records.
     pub(crate) wait: Duration,
-    /// It is history, at full speed.
+    /// Whether requests are marked as replays: full-speed reads of history.
     pub(crate) replay: bool,
-    /// Readers take chunks of the partition that they choose.
+    /// Whether the reader takes chunks by partition instead of in arrival order.
     pub(crate) by_part: bool,
-    /// What of transactions is read.
+    /// The isolation level.
     pub(crate) isolation: Isolation,
     /// Records with other timestamps are left out.
     pub(crate) times: TimeRange,
 }
 
-/// A partition that is read: shared by whoever fetches, reads and commits.
+/// The read state of a partition, shared by the fetcher, the reader and offset commits.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) id: u64,
     pub(crate) topic: Arc<str>,
     pub(crate) partition: u32,
-    /// Offset after the last record handed out.
+    /// Offset after the last delivered record.
     delivered: AtomicU64,
-    /// Offset after the last record that the reader is done with: it has asked for the next one.
+    /// Offset after the last processed record. A record is processed once the next one is requested.
     processed: AtomicU64,
-    /// What was committed last; `u64::MAX` for nothing.
+    /// The last committed offset, or `u64::MAX` if there is none.
     pub(crate) committed: AtomicU64,
-    /// End of the log when last heard of.
+    /// The last known end offset plus one, or 0 if unknown.
     end: AtomicU64,
     revoked: AtomicBool,
     paused: AtomicBool,
@@ -99,12 +104,12 @@ impl Handle {
         self.delivered.store(next, Ordering::Release);
     }
 
-    /// All that was handed out is done with.
+    /// Marks all delivered records as processed.
     pub(crate) fn process(&self) {
         self.processed.store(self.delivered.load(Ordering::Relaxed), Ordering::Release);
     }
 
-    /// Records between the position and the end of the log, as last heard of; `None` before anything was heard.
+    /// Number of records between the position and the last known end offset, or `None` before the first response.
     pub(crate) fn lag(&self) -> Option<u64> {
         let end = self.end.load(Ordering::Acquire);
         (end != 0).then(|| (end - 1).saturating_sub(self.delivered()))
@@ -118,7 +123,7 @@ impl Handle {
         self.revoked.store(true, Ordering::Release);
     }
 
-    /// Whether nothing of it is to be handed out for now.
+    /// Whether delivery is paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.paused.load(Ordering::Acquire)
     }
@@ -128,29 +133,29 @@ impl Handle {
     }
 }
 
-/// Batches of one partition, as they came.
+/// The batches of one partition from one fetch response.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub(crate) handle: Arc<Handle>,
     pub(crate) bytes: Bytes,
-    /// Records before it were not asked for.
+    /// The requested offset. Earlier records are skipped.
     pub(crate) from: u64,
-    /// Offset after all that the chunk stands for.
+    /// Offset after the range that the chunk covers.
     pub(crate) next: u64,
-    /// Records at or after it are not wanted.
+    /// Records at or after this offset are skipped.
     pub(crate) end: u64,
-    /// Transactions whose records are not wanted.
+    /// Aborted transactions, whose records are skipped.
     pub(crate) aborted: Vec<AbortedTransaction>,
-    /// Records with other timestamps are not wanted.
+    /// Records outside this time range are skipped.
     pub(crate) times: TimeRange,
 }
 
-/// What a reply brought of one partition.
+/// One partition's data from a fetch response.
 pub(crate) struct Arrived {
     pub(crate) bytes: Bytes,
-    /// Offset after all that it stands for.
+    /// Offset after the range that the data covers.
     pub(crate) next: u64,
-    /// End of what there is to be read.
+    /// The end offset visible at this isolation level.
     pub(crate) log_end: u64,
     pub(crate) aborted: Vec<AbortedTransaction>,
 }
@@ -158,7 +163,7 @@ pub(crate) struct Arrived {
 pub(crate) struct Part {
     pub(crate) handle: Arc<Handle>,
     owner: Arc<str>,
-    /// Its owner is a replica that need not lead: how many answers in a row have brought nothing.
+    /// Number of consecutive empty responses, if the partition is fetched from a follower.
     near: Option<u32>,
     next: u64,
     end: Option<u64>,
@@ -167,7 +172,7 @@ pub(crate) struct Part {
     flying: bool,
     listed: bool,
     paused: bool,
-    /// Chunks that came up while it was paused.
+    /// Number of chunks skipped in the ready queue while paused.
     held: usize,
     resting: Option<Instant>,
     pub(crate) failures: u32,
@@ -180,25 +185,25 @@ impl Part {
     }
 }
 
-/// A request to be sent.
+/// A planned fetch request.
 #[derive(Debug)]
 pub(crate) struct Order {
     pub(crate) endpoint: Arc<str>,
     pub(crate) strand: usize,
-    /// Parts, and the offsets that they ask for.
+    /// The handle id and fetch offset of each partition.
     pub(crate) asked: Vec<(u64, u64)>,
 }
 
 #[derive(Default)]
 struct Owner {
     idle: VecDeque<u64>,
-    /// Strands with a request under way.
+    /// Connection slots with a request in flight.
     busy: BTreeSet<usize>,
     silent_until: Option<Instant>,
     parts: usize,
 }
 
-/// See the module.
+/// The fetch state of all partitions being read.
 pub(crate) struct Parts {
     limits: Limits,
     parts: HashMap<u64, Part>,
@@ -221,17 +226,17 @@ impl Parts {
         self.add_at(handle, owner, None, (from, end));
     }
 
-    /// The same, read from a replica that need not lead.
+    /// Adds a partition that is fetched from a follower.
     pub(crate) fn add_near(&mut self, handle: Arc<Handle>, replica: Arc<str>, from: u64, end: Option<u64>) {
         self.add_at(handle, replica, Some(0), (from, end));
     }
 
-    /// Whether a part is read from a replica that need not lead.
+    /// Whether a partition is fetched from a follower.
     pub(crate) fn is_near(&self, id: u64) -> bool {
         self.parts.get(&id).is_some_and(|part| part.near.is_some())
     }
 
-    /// Whether such a replica has had nothing to say for long.
+    /// Whether a partition's follower has returned too many consecutive empty responses.
     pub(crate) fn is_stuck_near(&self, id: u64) -> bool {
         self.parts.get(&id).is_some_and(|part| part.near.is_some_and(|nothing| nothing >= NEAR_NOTHING_MAX))
     }
@@ -282,7 +287,7 @@ impl Parts {
         }
     }
 
-    /// Goes on at another offset.
+    /// Moves a partition's fetch offset.
     pub(crate) fn reposition(&mut self, id: u64, next: u64) {
         if let Some(part) = self.parts.get_mut(&id) {
             part.next = next;
@@ -293,7 +298,7 @@ impl Parts {
         }
     }
 
-    /// Fetches anew from where the reader stands, after a while: what came cannot be read.
+    /// Drops a partition's buffered chunks and refetches from the reader's position at `until`. Used when fetched data is corrupt.
     pub(crate) fn refetch(&mut self, id: u64, until: Instant) {
         let Some(part) = self.parts.get_mut(&id) else { return };
         part.chunks.clear();
@@ -303,7 +308,7 @@ impl Parts {
         self.rest(id, until);
     }
 
-    /// Partitions of a topic have new owners.
+    /// Updates the owners of a topic's partitions.
     pub(crate) fn moved(&mut self, topic: &str, owners: &[Arc<str>]) {
         let owner = |part: &Part| owners.get(part.handle.partition as usize).filter(|owner| **owner != part.owner).cloned();
         let of_topic = self.parts.iter().filter(|(_, part)| &*part.handle.topic == topic);
@@ -311,7 +316,7 @@ impl Parts {
         for (id, owner) in moved {
             self.move_to(id, &owner);
         }
-        // Those that were read from a replica which need not lead, and waited to be told.
+        // Resume partitions that were fetched from a follower and were waiting for this metadata.
         let near: Vec<u64> = self.parts.iter().filter(|(_, p)| &*p.handle.topic == topic && p.near.is_some()).map(|(id, _)| *id).collect();
         for id in near {
             if let Some(part) = self.parts.get_mut(&id) {
@@ -321,7 +326,7 @@ impl Parts {
         }
     }
 
-    /// What kept a part waiting is no more.
+    /// Ends a partition's backoff.
     fn hurry(resting: &mut BTreeSet<(Instant, u64)>, part: &mut Part) {
         if let Some(at) = part.resting {
             let now = Instant::now().min(at);
@@ -331,7 +336,7 @@ impl Parts {
         }
     }
 
-    /// The endpoint `from` names another one that owns a part. Whether that may be asked at once: not if they send us around for too long.
+    /// Follows a redirect from endpoint `from` to `there`. Returns false, meaning back off instead, for a self-redirect or too many redirects.
     pub(crate) fn redirect(&mut self, id: u64, from: &Arc<str>, there: &Arc<str>) -> bool {
         let Some(part) = self.parts.get_mut(&id).filter(|part| from != there && part.failures < REDIRECTS_MAX) else { return false };
         part.failures += 1;
@@ -352,12 +357,12 @@ impl Parts {
         if part.listed {
             new.idle.push_back(id);
         }
-        // What kept it waiting was the old one's.
+        // The backoff applied to the old owner.
         part.near = None;
         Self::hurry(&mut self.resting, part);
     }
 
-    /// Leaves a part alone until a time.
+    /// Suspends fetching of a partition until `until`.
     pub(crate) fn rest(&mut self, id: u64, until: Instant) {
         if let Some(part) = self.parts.get_mut(&id) {
             if let Some(at) = part.resting.replace(until) {
@@ -367,14 +372,14 @@ impl Parts {
         }
     }
 
-    /// What a part asks for at a time, and how much of it may wait, in bytes.
+    /// Returns the per-partition fetch size and buffer capacity, in bytes.
     fn part_bytes(&self) -> (usize, usize) {
         let share = self.limits.buffer_bytes / self.parts.len().max(1);
         let one = (share / 2).clamp(PART_BYTES_MIN, self.limits.part_bytes_max.max(PART_BYTES_MIN));
         (one, share.saturating_sub(one).max(one))
     }
 
-    /// Lists a part that may ask for more.
+    /// Queues a partition under its owner if it is ready to fetch.
     fn list(&mut self, id: u64) {
         let (_, room_bytes) = self.part_bytes();
         let Some(part) = self.parts.get_mut(&id) else { return };
@@ -386,7 +391,7 @@ impl Parts {
         self.owners.entry(Arc::clone(&part.owner)).or_default().idle.push_back(id);
     }
 
-    /// The requests to send now, and when to look again.
+    /// Returns the requests to send now and the time at which to plan again.
     pub(crate) fn plan(&mut self, now: Instant) -> (Vec<(Order, Fetch)>, Option<Instant>) {
         while let Some((at, id)) = self.resting.first().copied().filter(|(at, _)| *at <= now) {
             self.resting.remove(&(at, id));
@@ -448,7 +453,7 @@ impl Parts {
         (orders, again)
     }
 
-    /// A request came back, whatever it brought. Its endpoint wants silence until then.
+    /// Marks a request as finished, successfully or not, and throttles its endpoint until `throttled_until`.
     pub(crate) fn landed(&mut self, order: &Order, silent_until: Instant) {
         if let Some(owner) = self.owners.get_mut(&order.endpoint) {
             owner.busy.remove(&order.strand);
@@ -464,12 +469,12 @@ impl Parts {
         }
     }
 
-    /// Batches of a part. True if its reader has something to take.
+    /// Buffers a partition's fetched batches. Returns true if the reader has a new chunk.
     pub(crate) fn arrived(&mut self, (id, asked): (u64, u64), arrived: Arrived, now: Instant) -> bool {
         let Arrived { bytes, next, log_end, aborted } = arrived;
         let Some(part) = self.parts.get_mut(&id) else { return false };
         if asked != part.next {
-            // It goes on elsewhere since.
+            // Stale response: the fetch offset has changed since the request.
             self.list(id);
             return false;
         }
@@ -488,7 +493,7 @@ impl Parts {
                 self.ready.push_back(id);
             }
         } else if !bytes.is_empty() {
-            // Batches that lead nowhere: asked for again at once they would come for ever.
+            // The batches did not advance the offset. Back off to avoid refetching them in a busy loop.
             self.rest(id, now + Duration::from_millis(100));
         }
         self.list(id);
@@ -515,7 +520,7 @@ impl Parts {
         Some(chunk)
     }
 
-    /// Whether every part was read to its end. Parts without an end are never finished, and no part at all is not either.
+    /// Whether every partition was read to its end. False if any has no end offset, or if there are no partitions.
     pub(crate) fn is_finished(&self) -> bool {
         !self.parts.is_empty() && self.parts.values().all(|p| p.is_done() && p.chunks.is_empty())
     }

@@ -1,6 +1,6 @@
-//! Chunks to batches to records, as they are asked for.
+//! Decodes chunks into batches and records on demand.
 //!
-//! A reader keeps the partition's position: what was handed out is *delivered*; it is *processed* when whoever reads says so.
+//! The reader tracks each partition's position. A record is *delivered* when it is returned, and *processed* when the caller marks it so.
 
 use super::{
     Chunk, Fetcher, Handle,
@@ -15,12 +15,12 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// The chunk that is being read.
+/// A cursor over the chunk being read.
 pub(crate) struct Open {
     chunk: Chunk,
     /// The batch that is being read.
     records: Option<(Records, u64)>,
-    /// What of it is left out.
+    /// Filter for the chunk's aborted transactions.
     given_up: GivenUp,
 }
 
@@ -34,14 +34,14 @@ impl Open {
         &self.chunk.handle
     }
 
-    /// Gives up the rest: its bytes make no sense.
+    /// Discards the rest of a corrupt chunk and returns the error.
     fn fail(&mut self, offset: u64, source: millpond_batch::BatchError) -> Error {
         self.chunk.bytes = Bytes::new();
         self.records = None;
         damaged(&self.chunk.handle.topic, self.chunk.handle.partition, offset, source)
     }
 
-    /// The next batch with records for users; `None` at the end of the chunk, where the position is past all it stood for.
+    /// Returns the next data batch, skipping control and aborted batches, or `None` at the end of the chunk.
     pub(crate) fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         while !self.chunk.bytes.is_empty() {
             let at = self.chunk.handle.delivered().max(self.chunk.from);
@@ -59,7 +59,7 @@ impl Open {
             }
             let is_left_out = self.given_up.holds(&header);
             if is_left_out && header.is_control() {
-                // A marker that cannot be read would leave out all that follows.
+                // Missing a corrupt abort marker would skip all later batches of its producer.
                 if let Err(error) = check(&bytes) {
                     return Some(Err(self.fail(header.base_offset, error)));
                 }
@@ -112,19 +112,19 @@ impl Open {
         }
     }
 
-    /// The position moves past all that the chunk stood for: holes, too.
+    /// Advances the position past the chunk's whole range, including offset gaps.
     pub(crate) fn close(&self) {
         self.chunk.handle.deliver(self.chunk.next.max(self.chunk.handle.delivered()));
     }
 }
 
-/// See the module.
+/// Reads records or batches from a fetcher and tracks the delivered and processed offsets.
 pub(crate) struct Reader {
     pub(crate) fetcher: Arc<Fetcher>,
     open: Option<Open>,
-    /// What was begun of partitions that are paused.
+    /// Partially read chunks of paused partitions.
     aside: Vec<Open>,
-    /// Partitions whose last records were handed out and are not said to be processed yet.
+    /// Partitions with delivered records that are not marked as processed yet.
     handed_out: Vec<Arc<Handle>>,
 }
 
@@ -133,7 +133,7 @@ impl Reader {
         Self { fetcher, open: None, aside: Vec::new(), handed_out: Vec::new() }
     }
 
-    /// Whoever reads is done with all that was handed out.
+    /// Marks all delivered records as processed.
     pub(crate) fn process(&mut self) {
         self.handed_out.drain(..).for_each(|handle| handle.process());
         self.open.iter().chain(&self.aside).for_each(|open| open.handle().process());
@@ -144,7 +144,7 @@ impl Reader {
         self.poll(cx, Open::next_record)
     }
 
-    /// The next batch. Records of a batch that was begun by [`Reader::poll_record`] are not handed out again.
+    /// Polls for the next batch. A batch that [`Reader::poll_record`] has started is not returned again.
     pub(crate) fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<RecordBatch>>> {
         self.poll(cx, |open| {
             open.records = None;

@@ -1,4 +1,4 @@
-//! What readers hand out: records, and whole batches as they are in the log.
+//! The records and raw batches returned by consumers and replays.
 
 use super::times::TimeRange;
 use crate::error::{Error, Result};
@@ -7,8 +7,9 @@ use millpond_batch::{BatchError, DecompressLimits, Header, HeaderRef, Record, re
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// A record that was read. Its bytes are shared with the reply that it came in: one that is kept for long keeps all of that
-/// (a few MiB), so copy what is kept.
+/// A consumed record.
+///
+/// The record shares its buffer with the fetch response (a few MiB) and keeps all of it alive. Copy data that is retained for long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
     /// Topic.
@@ -20,13 +21,13 @@ pub struct ConsumerRecord {
 }
 
 impl ConsumerRecord {
-    /// Its place in the partition.
+    /// The record's offset in its partition.
     #[must_use]
     pub fn offset(&self) -> u64 {
         self.record.offset
     }
 
-    /// When it happened, or was appended where the topic says so; in milliseconds since 1970.
+    /// The create time or log append time, depending on the topic, in milliseconds since 1970.
     #[must_use]
     pub fn timestamp_ms(&self) -> i64 {
         self.record.timestamp
@@ -49,10 +50,10 @@ impl ConsumerRecord {
         self.record.headers()
     }
 
-    /// The value, read as JSON. No value is read as `null`.
+    /// Parses the value as JSON. A missing value is parsed as `null`.
     ///
     /// # Errors
-    /// If it is no JSON, or not of this type.
+    /// If the value is not valid JSON for `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         let value = self.record.value.as_deref().unwrap_or(b"null");
         serde_json::from_slice(value).map_err(|e| Error::Json {
@@ -89,22 +90,22 @@ impl RecordBatch {
         self.partition
     }
 
-    /// Its header.
+    /// The batch header.
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// All its bytes, header included.
+    /// The encoded batch, including its header.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Its records, those that were not asked for left out. Decompressed where they are compressed, else not copied.
+    /// Iterates over the records within the requested range. Uncompressed records are not copied.
     ///
     /// # Errors
-    /// If the batch cannot be decompressed; the iterator's if a record does not parse, after which it ends.
+    /// If the batch cannot be decompressed. If a record cannot be parsed, the iterator yields an error and ends.
     pub fn records(&self) -> Result<impl Iterator<Item = Result<ConsumerRecord>> + '_> {
         let damaged = |source: BatchError| self.damaged(source);
         let all = records(&self.bytes, DecompressLimits::default()).map_err(damaged)?;

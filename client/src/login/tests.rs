@@ -12,7 +12,7 @@ fn prove(server_first: &str) -> Result<(Proven, String), String> {
 }
 
 #[test]
-fn a_name_is_written_so_that_it_can_be_read() {
+fn user_name_is_escaped_and_nonce_is_unique() {
     let (_, message) = user().begin_with("ours".into());
     assert_eq!(message, "n,,n=a=3Db=2Cc,r=ours");
     let (_, other) = user().begin().expect("there is randomness");
@@ -20,9 +20,9 @@ fn a_name_is_written_so_that_it_can_be_read() {
     assert_ne!(other, another, "a nonce is used once");
 }
 
-/// As a server has it that knows the keys alone: the proof shows the client's key, whose digest is kept.
+/// Verifies the proof as a server does: recovers the client key and compares its digest with the stored key.
 #[test]
-fn the_proof_shows_what_the_server_keeps_and_the_server_must_show_as_much() {
+fn proof_matches_stored_key_and_server_signature_is_verified() {
     let first = format!("r=ourstheirs,s={SALT},i=4096");
     let (proven, message) = prove(&first).expect("it is a challenge");
     let mut salted = [0; KEY_BYTES];
@@ -46,7 +46,7 @@ fn the_proof_shows_what_the_server_keeps_and_the_server_must_show_as_much() {
 }
 
 #[test]
-fn challenges_that_are_none_are_refused() {
+fn malformed_challenges_are_rejected() {
     for wrong in [
         String::new(),
         format!("r=theirs,s={SALT},i=4096"),
@@ -66,7 +66,7 @@ fn challenges_that_are_none_are_refused() {
 }
 
 #[test]
-fn what_is_derived_is_kept_for_the_same_salt_alone() {
+fn salted_password_is_reused_only_for_the_same_salt() {
     let user = user();
     let iterations = NonZeroU32::new(4_096).expect("not zero");
     let one = user.salted(b"salt", iterations);

@@ -1,4 +1,4 @@
-//! How to produce: every setting with its default, and the making of a producer.
+//! Producer settings, their defaults, and producer construction.
 
 use super::{Handle, IN_FLIGHT_MAX, Inbox, Producer, RECORD_BYTES_MAX, Shared, lane::Rules, partitioner::Partitioner, sender::Sender};
 use crate::{
@@ -16,7 +16,7 @@ use std::{
 };
 use tokio::sync::{Notify, Semaphore};
 
-/// How to produce. Made by [`Client::producer`].
+/// Builder for a producer. Created by [`Client::producer`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `build`"]
 pub struct ProducerBuilder {
@@ -48,69 +48,72 @@ impl ProducerBuilder {
         }
     }
 
-    /// How records that name no partition are spread. Default: by key, as Kafka does.
+    /// Sets the partitioner for records without an explicit partition. Default: by key, as in Kafka.
     pub fn partitioner(mut self, partitioner: Partitioner) -> Self {
         self.partitioner = partitioner;
         self
     }
 
-    /// What the server waits for before it answers. Default: [`Acks::All`], every disk has synced. With [`Acks::Leader`] a crash of the
-    /// server loses what is not synced yet; with [`Acks::None`] nobody tells whether anything arrived, and the producer
-    /// is not idempotent.
+    /// Sets the acknowledgement level. Default: [`Acks::All`], which waits for the replicas' disks to sync.
+    ///
+    /// With [`Acks::Leader`], a server crash loses unsynced records. With [`Acks::None`], the server sends no response and the producer is not idempotent.
     pub fn acks(mut self, acks: Acks) -> Self {
         self.acks = acks;
         self
     }
 
-    /// Whether the server recognises batches that are sent again. Default: yes. Without it a record may be appended twice, and
-    /// order holds only with `in_flight_max(1)`.
+    /// Sets whether the server deduplicates retried batches. Default: true.
+    ///
+    /// Without idempotence a record may be appended twice, and order is preserved only with `in_flight_max(1)`.
     pub fn idempotent(mut self, idempotent: bool) -> Self {
         self.idempotent = idempotent;
         self
     }
 
-    /// How long a batch waits to be filled. Default: not at all while nothing of its partition is in flight, else until an answer
-    /// comes, at most 5 ms: a lone record goes at once, and under load batches grow by themselves.
+    /// Sets how long a batch waits for more records.
+    ///
+    /// By default a batch is sent immediately if its partition has nothing in flight. Otherwise it waits for a response, for at most 5 ms. A single record is thus not delayed, and batches grow under load.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.linger = Some(linger);
         self
     }
 
-    /// Size at which a batch is full, in bytes before compression; 1 KiB to 16 MiB. Default: 256 KiB, or less where a topic takes less. A
-    /// larger record gets a batch of its own.
+    /// Sets the maximum batch size in bytes before compression: 1 KiB to 16 MiB. Default: 256 KiB, or the topic's limit if smaller.
+    ///
+    /// A larger record gets its own batch.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
         self.batch_bytes = bytes.clamp(1024, RECORD_BYTES_MAX);
         self
     }
 
-    /// How batches are compressed. Default: not at all.
+    /// Sets the compression codec. Default: none.
     pub fn compression(mut self, compression: Compression) -> Self {
         self.compression = compression;
         self
     }
 
-    /// Batches of one partition in flight: 1 to 5. Default: 5.
+    /// Sets the maximum number of in-flight batches per partition: 1 to 5. Default: 5.
     pub fn in_flight_max(mut self, batches: usize) -> Self {
         self.in_flight_max = batches.clamp(1, IN_FLIGHT_MAX);
         self
     }
 
-    /// Memory for records that are not delivered yet, in bytes; beyond it [`Producer::send`] waits. Default: 64 MiB.
+    /// Sets the buffer size for undelivered records, in bytes. [`Producer::send`] waits while it is full. Default: 64 MiB.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.buffer_bytes = bytes.clamp(1024, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// A record that is not delivered after this time, with all tries, has failed. Default: 120 s.
+    /// Sets the time after which an undelivered record fails, including retries. Default: 120 s.
     pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
         self.delivery_timeout = timeout;
         self
     }
 
-    /// Makes the producer; an idempotent one gets its id from the server.
+    /// Builds the producer. An idempotent producer requests its id from the server.
     ///
     /// # Errors
-    /// If no server answers in time.
+    /// If the request times out.
     pub async fn build(self) -> Result<Producer> {
         let producer_id = if self.idempotent && self.acks != Acks::None {
             let reply: InitProducerReply =

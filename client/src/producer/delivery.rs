@@ -1,4 +1,4 @@
-//! What becomes of a record: one completion per batch, shared by the deliveries of its records.
+//! Delivery results: one completion per batch, shared by the deliveries of its records.
 
 use crate::error::{Error, Result};
 use std::{
@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Where a record ended up.
+/// The location of a delivered record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivered {
     /// Topic.
@@ -17,11 +17,11 @@ pub struct Delivered {
     pub partition: u32,
     /// Its offset; `None` if the producer asked for no acknowledgement.
     pub offset: Option<u64>,
-    /// The server's time, where the topic's timestamps are the server's, in milliseconds since 1970.
+    /// The log append time in milliseconds since 1970, if the topic uses server timestamps.
     pub append_time_ms: Option<i64>,
 }
 
-/// What became of a batch.
+/// The acknowledgement of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acked {
     pub(crate) base_offset: Option<u64>,
@@ -51,7 +51,7 @@ impl Completion {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// Decides it. Once only.
+    /// Sets the outcome and wakes all waiters. Must be called only once.
     pub(crate) fn complete(&self, outcome: Result<Acked>) {
         let mut state = self.lock();
         assert!(state.outcome.is_none(), "a batch was decided twice");
@@ -62,14 +62,15 @@ impl Completion {
     }
 }
 
-/// Resolves when a record's fate is known. It needs not be awaited: dropping it changes nothing, and
-/// [`Producer::flush`](super::Producer::flush) tells of failures too.
+/// A future that resolves when a record is acknowledged or has failed.
+///
+/// Awaiting it is optional: dropping it has no effect, and [`Producer::flush`](super::Producer::flush) also reports failures.
 #[derive(Debug)]
 pub struct Delivery {
     done: Arc<Completion>,
-    /// The record's place in its batch.
+    /// The record's index in its batch.
     index: u32,
-    /// Its place among the wakers, once it was polled.
+    /// Index of this future's waker, set on the first poll.
     slot: Option<usize>,
 }
 
@@ -78,13 +79,13 @@ impl Delivery {
         Self { done, index, slot: None }
     }
 
-    /// The partition it goes to.
+    /// The record's destination partition.
     #[must_use]
     pub fn partition(&self) -> u32 {
         self.done.partition
     }
 
-    /// What is known by now.
+    /// Returns the result without waiting, or `None` if it is still pending.
     #[must_use]
     pub fn now(&self) -> Option<Result<Delivered>> {
         let outcome = self.done.lock().outcome.clone()?;
@@ -121,8 +122,8 @@ impl Future for Delivery {
     }
 }
 
-/// Waits until a batch is decided.
+/// Waits until a batch is acknowledged or has failed.
 pub(crate) async fn decided(done: Arc<Completion>) {
-    // Its outcome is told to whoever asked for it.
+    // The outcome is reported through the records' own deliveries.
     let _ = Delivery::new(done, 0).await;
 }

@@ -1,23 +1,17 @@
-//! The batches of one partition, from the first record to the last word about them. Pure: time is an argument.
+//! The send queue of one partition: batching, ordering and retries. Pure: time is an argument.
 //!
 //! ```text
 //!   append -> open -> closed -> in flight -> decided
 //!                        again <-'  (to be sent again, before anything younger)
 //! ```
 //!
-//! Batches are numbered in the order of their records, and are sent in the order of their numbers. What keeps the server's
-//! order the same as ours, whatever is lost or refused:
+//! Batches are numbered in record order and sent in that order. These rules preserve the order on the server when requests are lost or rejected:
 //!
-//! * A batch that has to be sent again goes before everything younger, and only when nothing younger is in flight.
-//! * Every batch of an idempotent producer carries a sequence that follows its predecessor's; the server refuses gaps. A
-//!   batch keeps its sequence over all tries, so that one that was appended already is not appended again.
-//! * A server that does not know a producer takes any sequence. So until a batch of this epoch has been acknowledged, and
-//!   again after a long silence, only one is in flight.
-//! * The server remembers its last five batches of a producer. So nothing is sent that is five or more behind the oldest one whose fate is unknown, though those
-//!   between were acknowledged: if all answers are lost again, the oldest must still be remembered.
-//! * When a batch is given up, its sequence is missing. The next one opens a new epoch, whose sequences begin at 0, when
-//!   nothing is in flight; the epoch also keeps late copies of what was given up out of the log. So does a lane that takes the place of another one, whose topic
-//!   was said to be gone.
+//! - A retry is sent before all newer batches, and only when no newer batch is in flight.
+//! - An idempotent producer's batches carry consecutive sequence numbers, and the server rejects gaps. A batch keeps its sequence across retries, so it is never appended twice.
+//! - A server accepts any sequence from an unknown producer. So only one batch is in flight until one of this epoch is acknowledged, and again after a long idle period.
+//! - The server remembers a producer's last five batches. So no batch is sent five or more places after the oldest one with an unknown outcome, even if those in between were acknowledged. If all responses are lost again, the server must still remember the oldest.
+//! - A failed or expired batch leaves a sequence gap. Once nothing is in flight, the next batch starts a new epoch at sequence 0, which also fences delayed copies of the failed batch. A queue that replaces one whose topic was reported deleted starts a new epoch too.
 
 use super::delivery::{Acked, Completion};
 use crate::{
@@ -33,16 +27,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A producer that was silent for so long at a partition may have been forgotten there.
+/// Idle time after which a partition may have expired this producer's state.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long a batch waits for company while others are in flight, if the user does not say.
+/// Default linger time while other batches are in flight.
 pub(crate) const LINGER_BUSY: Duration = Duration::from_millis(5);
-/// So many owners in a row may each name another one before we wait a while: they have not heard of each other yet.
+/// Maximum consecutive redirects before backing off. Redirect loops occur while servers disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
-/// Memory for a batch to begin with, in bytes.
+/// Initial capacity of a batch, in bytes.
 const BATCH_BYTES_FIRST: usize = 1024;
 
-/// What the user has asked for.
+/// The producer settings that apply to send queues.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     pub(crate) in_flight_max: usize,
@@ -67,17 +61,17 @@ pub(crate) struct Batch {
     pub(crate) count: u32,
     created: Instant,
     pub(crate) done: Arc<Completion>,
-    /// Memory that it is charged, in bytes.
+    /// Buffer memory charged to this batch, in bytes.
     charged: usize,
-    /// The frame that it is in.
+    /// The request frame that carries this batch.
     pub(crate) frame: Arc<OnceLock<Sent>>,
-    /// Some try's answer was lost.
+    /// Whether the response to any attempt was lost.
     maybe_done: bool,
     last: Option<Error>,
 }
 
 impl Batch {
-    /// The bytes to send, built or stamped anew if needed. This is where compression happens.
+    /// Returns the bytes to send. Builds and compresses the batch, or updates its producer fields, if needed.
     pub(crate) fn bytes(&mut self) -> std::io::Result<Bytes> {
         if let Some(builder) = self.builder.take() {
             self.bytes = builder.build(self.stamp)?.freeze();
@@ -94,11 +88,11 @@ impl Batch {
 
 #[derive(Debug)]
 enum Stage {
-    /// Its bytes are being made.
+    /// The batch is being encoded.
     Building,
-    /// The server has it, or will.
+    /// The batch was passed to a connection.
     Out(Box<Batch>),
-    /// Its time was up before the answer came.
+    /// The delivery timeout expired before the response arrived.
     GivenUp,
 }
 
@@ -110,23 +104,23 @@ struct Flight {
     stage: Stage,
 }
 
-/// What the server, or the lack of it, said to a batch.
+/// Result of one attempt to send a batch.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Acked(Acked),
-    /// To be sent again, no sooner than after `wait`.
+    /// Retry after at least `wait`.
     Again {
         error: Error,
         wait: Duration,
     },
-    /// It was not answered, or refused, and somebody else owns the partition, as is known by now: to be sent there at once.
+    /// The attempt failed and the partition has a known new owner. Retry there immediately.
     Moved(Error),
-    /// Its sequence does not follow: an older one is missing. It was not appended.
+    /// Out-of-order sequence: an older batch is missing. This batch was not appended.
     Gap(Error),
     Failed(Error),
 }
 
-/// A batch whose fate is known.
+/// A batch with its final result.
 #[derive(Debug)]
 #[must_use = "the deliveries of a decided batch wait to be completed"]
 pub(crate) struct Decided {
@@ -134,26 +128,26 @@ pub(crate) struct Decided {
     pub(crate) outcome: Result<Acked, Error>,
 }
 
-/// What to do with the lane now.
+/// The next action for a send queue.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Send this, then call [`Lane::sent`].
+    /// Send this batch, then call [`SendQueue::sent`].
     Send(Box<Batch>),
-    /// Look again at that time, or when something is settled.
+    /// Poll again at this time, or when an attempt finishes.
     Wait(Instant),
-    /// Look again when something is settled or appended.
+    /// Poll again when an attempt finishes or a record is appended.
     Idle,
 }
 
-/// What became of an append.
+/// Result of an append.
 pub(crate) enum Appended {
-    /// It is in a batch, at this place. `attend` if the sender should look at the lane.
+    /// The record was added to a batch at `index`. `wake_sender` is set if the sender should poll the queue.
     Done { done: Arc<Completion>, index: u32, attend: bool },
-    /// The batch needs more memory, of so many bytes.
+    /// The batch needs this many more bytes of buffer memory.
     Charge(usize),
 }
 
-/// See the module.
+/// The open, queued and in-flight batches of one partition.
 #[derive(Debug)]
 pub(crate) struct Lane {
     topic: Arc<str>,
@@ -164,7 +158,7 @@ pub(crate) struct Lane {
     again: VecDeque<Batch>,
     in_flight: VecDeque<Flight>,
     next_number: u64,
-    /// Batches up to this number do not wait for company.
+    /// Batches up to this number are sent without lingering.
     flush_to: u64,
     epoch: i16,
     next_sequence: i32,
@@ -172,9 +166,9 @@ pub(crate) struct Lane {
     gap: bool,
     not_before: Option<Instant>,
     pub(crate) failures: u32,
-    /// Owners that have named another one, one after the other.
+    /// Number of consecutive redirects.
     redirects: u32,
-    /// Bytes of the last full batch: what the next one gets to begin with.
+    /// Size of the last full batch in bytes, used as the initial capacity of the next.
     size_hint: usize,
 }
 
@@ -201,7 +195,7 @@ impl Lane {
         }
     }
 
-    /// Somebody else owns the partition now: what waits to be sent again is sent there at once. Whether it was another one before.
+    /// Sets the partition's owner and returns whether it changed. A change cancels the retry backoff.
     pub(crate) fn move_to(&mut self, owner: &Arc<str>) -> bool {
         if self.owner == *owner {
             return false;
@@ -211,12 +205,12 @@ impl Lane {
         true
     }
 
-    /// The endpoint `from` names another one that owns the partition. Whether what waits may be sent there at once: not if they send us around for too long.
+    /// Follows a redirect from endpoint `from` to `there`. Returns false, meaning back off instead, for a self-redirect or too many redirects.
     pub(crate) fn redirect(&mut self, from: &Arc<str>, there: &Arc<str>) -> bool {
         if from == there {
             return false;
         }
-        // It may be there already, for an earlier batch.
+        // An earlier batch's redirect may already have changed the owner.
         if self.owner != *there {
             if self.redirects >= REDIRECTS_MAX {
                 return false;
@@ -227,8 +221,9 @@ impl Lane {
         true
     }
 
-    /// Appends a record of at most `len` bytes to a batch of about `batch_bytes` at most, if the memory for it was charged; `prepaid` bytes have been charged by the caller
-    /// and are taken over if a batch needs them.
+    /// Appends a record of at most `len` bytes to a batch limited to about `batch_bytes`, if enough memory is reserved.
+    ///
+    /// `reserved` is the memory reserved by the caller. The bytes that the batch needs are deducted from it.
     pub(crate) fn append(
         &mut self,
         rules: &Rules,
@@ -291,7 +286,7 @@ impl Lane {
         self.open = Some(batch);
     }
 
-    /// What to do now. With `hurry` nothing waits for company.
+    /// Returns the next action. With `skip_linger`, the open batch is sent without lingering.
     pub(crate) fn next(&mut self, rules: &Rules, now: Instant, hurry: bool) -> Next {
         if let Some(until) = self.not_before.filter(|t| now < *t) {
             return Next::Wait(until);
@@ -330,7 +325,7 @@ impl Lane {
         Next::Wait(until)
     }
 
-    /// Whether what would be sent next is so far behind the oldest one whose fate is unknown that the server might forget that one.
+    /// Whether sending the next batch could push the oldest batch with an unknown outcome out of the server's deduplication window.
     fn is_far_ahead(&self, rules: &Rules) -> bool {
         let oldest = self.in_flight.front().map(|f| f.number).into_iter().chain(self.again.front().map(|b| b.number)).min();
         let next = self.again.front().or(self.closed.front()).or(self.open.as_ref()).map(|b| b.number);
@@ -350,21 +345,22 @@ impl Lane {
         Next::Send(Box::new(batch))
     }
 
-    /// The batch that [`Lane::next`] gave is about to be handed to a connection.
+    /// Takes back a batch returned by [`SendQueue::next`], just before it is submitted to a connection.
     pub(crate) fn sent(&mut self, batch: Box<Batch>) {
         let flight = self.in_flight.iter_mut().find(|f| f.number == batch.number);
         flight.expect("a batch that is sent was launched").stage = Stage::Out(batch);
     }
 
-    /// The epoch after this lane's. After 32,767 epochs they begin anew; the server has forgotten the first by then, or refuses.
+    /// Returns the next producer epoch. It wraps to 0 after 32,767; by then the server has either expired the old state or rejects the epoch.
     pub(crate) fn epoch_after(&self) -> i16 {
         self.epoch.wrapping_add(1).max(0)
     }
 
-    /// A new epoch, after a batch was given up. Nothing is in flight, so every batch left was surely not appended, or carries
-    /// a sequence of the old epoch and an unknown fate, and is asked about first by the server's own memory of it.
+    /// Starts a new epoch after a sequence gap. Nothing is in flight.
+    ///
+    /// Each remaining batch either was certainly not appended or has an unknown outcome. The latter are retried first, in the old epoch.
     fn begin_epoch(&mut self) {
-        // One whose fate is unknown keeps its stamp: the server knows whether it has it.
+        // A batch with an unknown outcome keeps its epoch and sequence, so the server can deduplicate it.
         if self.again.iter().any(|b| b.maybe_done) {
             return;
         }
@@ -377,7 +373,7 @@ impl Lane {
         }
     }
 
-    /// Takes the outcome of a batch in flight. The memory that is free again comes with it.
+    /// Applies the outcome of an in-flight batch. Returns its final result, if any, and the bytes of memory freed.
     pub(crate) fn settle(
         &mut self,
         rules: &Rules,
@@ -389,7 +385,7 @@ impl Lane {
         let Some(at) = self.in_flight.iter().position(|f| f.number == number) else { return (None, 0) };
         let Some(Flight { done, charged, stage, .. }) = self.in_flight.remove(at) else { return (None, 0) };
         let Stage::Out(mut batch) = stage else {
-            // Its deliveries were told long ago.
+            // The batch expired, and its deliveries have already failed.
             return (None, charged);
         };
         let idempotent = rules.producer_id.is_some();
@@ -420,7 +416,7 @@ impl Lane {
             Outcome::Gap(error) => {
                 let older = self.again.iter().any(|b| b.number < number) || self.in_flight.iter().any(|f| f.number < number);
                 if !older && !self.gap {
-                    // All before it were acknowledged: the server has lost them, or us.
+                    // All earlier batches were acknowledged, so the server lost them or this producer's state.
                     self.failures += 1;
                     self.not_before = Some(now + pause(self.failures));
                     self.gap = true;
@@ -438,7 +434,7 @@ impl Lane {
         self.again.insert(at, batch);
     }
 
-    /// Gives up what was not delivered in time. The memory that is free again comes with it.
+    /// Fails the batches that exceeded the delivery timeout. Returns them and the bytes of memory freed.
     pub(crate) fn expire(&mut self, rules: &Rules, now: Instant) -> (Vec<Decided>, usize) {
         let is_late = |created: Instant| created + rules.delivery_timeout <= now;
         let (mut decided, mut freed) = (Vec::new(), 0);
@@ -466,7 +462,7 @@ impl Lane {
         (decided, freed)
     }
 
-    /// Gives up everything that is not in flight, for a reason that concerns the whole partition.
+    /// Fails all batches that are not in flight with a partition-wide error.
     pub(crate) fn fail_all(&mut self, error: &Error) -> (Vec<Decided>, usize) {
         let (mut decided, mut freed) = (Vec::new(), 0);
         let waiting = self.again.drain(..).chain(self.closed.drain(..)).chain(self.open.take());
@@ -478,14 +474,14 @@ impl Lane {
         (decided, freed)
     }
 
-    /// When the oldest batch is to be given up.
+    /// Returns the time at which the oldest batch expires.
     pub(crate) fn deadline(&self, rules: &Rules) -> Option<Instant> {
         let out = self.in_flight.iter().filter_map(|f| if let Stage::Out(b) = &f.stage { Some(b.created) } else { None });
         let waiting = self.again.front().into_iter().chain(self.closed.front()).chain(&self.open).map(|b| b.created);
         out.chain(waiting).min().map(|t| t + rules.delivery_timeout)
     }
 
-    /// Has everything up to now sent without waiting for company, and returns what is undecided.
+    /// Disables lingering for all current batches and returns their pending completions.
     pub(crate) fn flush(&mut self) -> Vec<Arc<Completion>> {
         self.flush_to = self.next_number - 1;
         let out = self.in_flight.iter().filter(|f| !matches!(f.stage, Stage::GivenUp)).map(|f| &f.done);
@@ -493,12 +489,12 @@ impl Lane {
         out.chain(waiting).cloned().collect()
     }
 
-    /// Whether there is anything that is not decided.
+    /// Whether the queue holds no batches.
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_none() && self.closed.is_empty() && self.again.is_empty() && self.in_flight.is_empty()
     }
 
-    /// What always holds.
+    /// Asserts the queue's invariants.
     pub(crate) fn check(&self, rules: &Rules) {
         assert!(self.in_flight.len() <= rules.in_flight_max, "{} batches in flight", self.in_flight.len());
         let sorted = |a: u64, b: u64| assert!(a < b, "batch {b} was put behind {a}");
@@ -522,14 +518,14 @@ fn timed_out(rules: &Rules, last: Option<Error>, maybe_done: bool) -> Error {
     }
 }
 
-/// The error of the last try, told with what an earlier one may have done.
+/// Returns the last attempt's error, with an unknown effect if an earlier attempt may have succeeded.
 fn with_effect(mut error: Error, maybe_done: bool) -> Error {
     if !maybe_done {
         return error;
     }
     match &mut error {
         Error::Refused { effect, .. } | Error::Lost { effect, .. } | Error::Timeout { effect, .. } => *effect = Effect::Unknown,
-        // They speak of what was never sent, and this may have been.
+        // The other variants imply that nothing was sent, which may be false here.
         other => {
             let failure = Failure::new(Code::MaybeDone, other.to_string(), "it may have taken effect: look before it is repeated");
             error = Error::refused("delivering records", failure);

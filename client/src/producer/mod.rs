@@ -1,11 +1,13 @@
-//! Producing: records go into batches at once, batches go out in order, deliveries tell what became of them.
+//! The producer: batches records, sends the batches in order and reports delivery results.
 //!
-//! [`Producer::send`] appends to the open batch of the record's partition, under that partition's lock, and returns. One
-//! task per producer, the sender, takes batches that are ripe, gathers those of one core into one frame, and
-//! hands it to that core's connection; replies settle their batches as they are read.
+//! [`Producer::send`] appends to the open batch of the record's partition under that partition's lock, and returns. One sender task per producer groups ready batches into one frame per core and submits it to that core's connection. Responses complete their batches as they are read.
 //!
-//! In reading order: `record` what is sent · `builder` how · [`partitioner`] where a record goes · [`delivery`] what became of it · `lane` the batches of one
-//! partition, and the rules of order and retry · `sender` the task.
+//! - `record`: the record type
+//! - `builder`: settings
+//! - [`partitioner`]: partition selection
+//! - [`delivery`]: delivery results
+//! - `send_queue`: the batches of one partition, with the ordering and retry rules
+//! - `sender`: the sender task
 
 mod builder;
 mod delivery;
@@ -39,21 +41,21 @@ use std::{
 };
 use tokio::sync::{Notify, Semaphore};
 
-/// Most batches of one partition in flight: as many as a server remembers.
+/// Maximum in-flight batches per partition. Equals the server's deduplication window.
 pub const IN_FLIGHT_MAX: usize = 5;
-/// How often the metadata of a topic are asked for while a partition of it cannot be written.
+/// Metadata refresh interval while writes to a partition of the topic are failing.
 const TROUBLED_LOOK: Duration = Duration::from_millis(50);
-/// The largest record, whatever a topic allows, in bytes: a frame must hold it.
+/// Maximum record size in bytes, regardless of topic settings. A record must fit in a frame.
 const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// One partition: its lane, and whether the sender knows of it.
+/// A partition's send queue and its scheduling state.
 pub(crate) struct Sink {
-    /// Its own among the producer's.
+    /// Unique within the producer.
     id: u64,
     topic: Arc<TopicSink>,
     partition: u32,
     lane: Mutex<Lane>,
-    /// It is in the inbox already.
+    /// Whether the partition is already in the sender's inbox.
     listed: AtomicBool,
 }
 
@@ -63,19 +65,19 @@ impl Sink {
     }
 }
 
-/// A topic that something was sent to.
+/// Per-topic producer state.
 pub(crate) struct TopicSink {
     name: Arc<str>,
     topic_id: u64,
     /// The largest batch, in bytes.
     batch_bytes: usize,
-    /// Where records without a key go now, and how many bytes have gone there.
+    /// The sticky partition for records without a key, and the bytes sent to it.
     sticky: AtomicU32,
     sticky_bytes: AtomicUsize,
     turn: AtomicU32,
-    /// Metadata are being asked for.
+    /// Whether a metadata refresh is in progress.
     refreshing: AtomicBool,
-    /// Why nothing can be delivered any more, once it was deleted.
+    /// The error for all remaining batches, set once the topic is deleted.
     gone: OnceLock<Error>,
 }
 
@@ -89,7 +91,7 @@ pub(crate) struct Shared {
     topics: RwLock<HashMap<Box<str>, Sinks>>,
     room: Arc<Semaphore>,
     buffer_bytes: usize,
-    /// Callers that wait for room: then nothing lingers.
+    /// Number of callers waiting for buffer capacity. Lingering is disabled while there are any.
     waiting: AtomicUsize,
     inbox: Mutex<Inbox>,
     wake: Notify,
@@ -97,24 +99,25 @@ pub(crate) struct Shared {
     /// The first failure since the last flush.
     failure: Mutex<Option<Error>>,
     next_sink: AtomicU64,
-    /// Lanes of topics that were deleted, with what of them is still in flight.
+    /// Queues of deleted topics that may still have batches in flight.
     retired: Mutex<Vec<Arc<Sink>>>,
-    /// The epoch in which lanes of a topic of that name begin, if there were others: the topic may be the same one, which knows their sequences.
+    /// Initial epoch for new queues, by name of a retired topic. The topic may in fact still exist and remember the old sequences.
     epochs: Mutex<HashMap<Box<str>, i16>>,
 }
 
-/// What the sender is to look at.
+/// Pending work for the sender task.
 #[derive(Default)]
 pub(crate) struct Inbox {
     sinks: Vec<Arc<Sink>>,
-    /// Endpoints that ask for silence, and for how long.
+    /// Endpoints that requested throttling, with the duration.
     silences: Vec<(Arc<str>, Duration)>,
-    /// The sender has gone.
+    /// Whether the sender task has exited.
     ended: bool,
 }
 
-/// Sends records. Cheap to clone; clones share everything. When the last clone is dropped, what was handed over is still
-/// sent, in the background, for as long as the runtime lives; [`Producer::close`] waits for it.
+/// Sends records. Cheap to clone; clones share all state.
+///
+/// After the last clone is dropped, buffered records are still sent in the background while the runtime lives. [`Producer::close`] waits for them.
 ///
 /// ```no_run
 /// # async fn example() -> millpond_client::Result<()> {
@@ -151,13 +154,14 @@ impl std::fmt::Debug for Producer {
 }
 
 impl Producer {
-    /// Hands a record over. Waits while the producer's memory is full, and, for the first record of a topic, until the
-    /// topic is known. The [`Delivery`] resolves when the record's fate is known.
+    /// Queues a record and returns a [`Delivery`] that resolves when it is acknowledged or has failed.
+    ///
+    /// Waits while the buffer is full and, for a topic's first record, for the topic's metadata.
     ///
     /// Records that one caller sends to one partition, one after the other, are appended in that order.
     ///
     /// # Errors
-    /// If the topic or partition is not there, the record is too large, or the producer is closed. Nothing took effect then.
+    /// If the topic or partition does not exist, the record is too large, or the producer is closed. The record is not sent in these cases.
     pub async fn send(&self, record: ProducerRecord<'_>) -> Result<Delivery> {
         let shared = &self.handle.shared;
         let mut prepaid = Prepaid { room: &shared.room, bytes: 0 };
@@ -173,7 +177,7 @@ impl Producer {
         }
     }
 
-    /// [`Producer::send`] that never waits: `None` if it would have to.
+    /// Like [`Producer::send`], but returns `None` instead of waiting.
     ///
     /// # Errors
     /// As [`Producer::send`].
@@ -189,21 +193,21 @@ impl Producer {
     /// Sends a value as JSON, in place of the record's value.
     ///
     /// # Errors
-    /// If it cannot be told as JSON, and as [`Producer::send`].
+    /// If the value cannot be serialized as JSON, and as [`Producer::send`].
     pub async fn send_json<T: Serialize + ?Sized>(&self, record: ProducerRecord<'_>, value: &T) -> Result<Delivery> {
         let json = serde_json::to_vec(value).map_err(|e| Error::json("writing a value as JSON", &e))?;
         self.send(ProducerRecord { value: Some(&json), ..record }).await
     }
 
-    /// Sends everything handed over so far without lingering and waits until its fate is known.
+    /// Sends all buffered records without lingering and waits for their results.
     ///
     /// # Errors
-    /// The first failure of any record since the last flush, whether or not its delivery was looked at.
+    /// The first failure of any record since the last flush, even if its delivery already reported it.
     pub async fn flush(&self) -> Result<()> {
         self.handle.shared.flush().await
     }
 
-    /// [`Producer::flush`], then no more: later sends on clones are refused.
+    /// Closes the producer and flushes it as [`Producer::flush`] does. Later sends on any clone fail.
     ///
     /// # Errors
     /// As [`Producer::flush`].
@@ -212,7 +216,7 @@ impl Producer {
         self.handle.shared.flush().await
     }
 
-    /// Returns the first failure of any record since the last flush, without waiting for those that are under way: for callers that stop at the first one.
+    /// Returns the first failure of any record since the last flush, without waiting for in-flight records. Lets callers fail fast.
     ///
     /// # Errors
     /// That failure. [`Producer::flush`] returns it as well.
@@ -229,16 +233,16 @@ impl Producer {
     }
 }
 
-/// What became of an append.
+/// Result of an append.
 enum Append {
     Done(Delivery),
-    /// So many bytes have to be prepaid in all.
+    /// This many bytes must be reserved in total.
     Room(usize),
-    /// The topic is not known.
+    /// The topic's metadata must be fetched first.
     Topic,
 }
 
-/// Memory that was taken and is not in a batch yet. What is left of it goes back.
+/// Buffer memory that is reserved but not yet charged to a batch. The remainder is released on drop.
 struct Prepaid<'a> {
     room: &'a Semaphore,
     bytes: usize,
@@ -280,7 +284,7 @@ impl Shared {
             match appended {
                 Appended::Done { done, index, attend } => break (done, index, attend),
                 Appended::Charge(bytes) => {
-                    // Free memory is taken without waiting, in the common case.
+                    // Fast path: reserve free memory without waiting.
                     let Ok(permit) = self.room.try_acquire_many((bytes - *prepaid) as u32) else { return Ok(Append::Room(bytes)) };
                     permit.forget();
                     *prepaid = bytes;
@@ -314,7 +318,7 @@ impl Shared {
     /// Waits for memory.
     async fn wait_room(&self, bytes: usize, prepaid: &mut Prepaid<'_>) {
         self.waiting.fetch_add(1, Ordering::AcqRel);
-        // Whoever stops waiting is counted out too.
+        // The guard decrements the count even if the wait is cancelled.
         let _out = CountOut(&self.waiting);
         self.wake.notify_one();
         if let Ok(permit) = self.room.acquire_many(bytes.saturating_sub(prepaid.bytes) as u32).await {
@@ -323,7 +327,7 @@ impl Shared {
         }
     }
 
-    /// Makes the lanes of a topic, or of partitions that it has grown by.
+    /// Creates send queues for a topic's new partitions and updates the owners of existing ones.
     fn add_topic(&self, meta: &TopicMeta) {
         let mut topics = self.topics.write().expect("no code panics while it holds this lock");
         let known = topics.get(&*meta.name).cloned();
@@ -356,7 +360,7 @@ impl Shared {
         left.iter().for_each(|endpoint| self.client.leave(endpoint, client::Lane::Produce));
     }
 
-    /// Whether a batch of a topic has failed and none of its partition was acknowledged since.
+    /// Whether any partition of a topic has pending batches and no acknowledgement since its last failure.
     fn is_troubled(&self, topic: &Arc<TopicSink>) -> bool {
         let topics = self.topics.read().expect("no code panics while it holds this lock");
         let known = topics.get(&*topic.name).filter(|known| Arc::ptr_eq(&known.0, topic)).cloned();
@@ -368,7 +372,7 @@ impl Shared {
         known.is_some_and(|known| known.1.iter().any(waits))
     }
 
-    /// Has the sender look at a partition.
+    /// Schedules a partition for the sender task.
     fn list(&self, sink: &Arc<Sink>) {
         if sink.listed.swap(true, Ordering::AcqRel) {
             return;
@@ -380,7 +384,7 @@ impl Shared {
             return self.wake.notify_one();
         }
         drop(inbox);
-        // The sender had seen everything decided and has gone; this came too late.
+        // The sender found all queues idle and exited before this append.
         sink.listed.store(false, Ordering::Release);
         let (decided, freed) = sink.lock().fail_all(&Error::Closed("producer"));
         self.conclude(decided, freed);
@@ -405,7 +409,7 @@ impl Shared {
         all
     }
 
-    /// Ends the sender's work if everything is decided.
+    /// Marks the sender as exited if all queues are idle, and returns whether it did.
     fn end_if_idle(&self) -> bool {
         let all_idle = self.all_sinks().iter().all(|sink| sink.lock().is_idle());
         let mut inbox = self.inbox();
@@ -413,7 +417,7 @@ impl Shared {
         inbox.ended
     }
 
-    /// Asks anew where the partitions of a topic live, in the background; once at a time.
+    /// Refreshes a topic's metadata in the background, unless a refresh is already running.
     fn refresh(self: &Arc<Self>, topic: &Arc<TopicSink>) {
         if topic.refreshing.swap(true, Ordering::AcqRel) {
             return;
@@ -423,14 +427,14 @@ impl Shared {
             loop {
                 match shared.client.refresh_topic(&topic.name).await {
                     Ok(meta) if meta.topic_id == topic.topic_id => shared.add_topic(&meta),
-                    // Whoever was asked has not heard of it yet: ids only grow.
+                    // Topic ids only increase, so this server's metadata is stale.
                     Ok(meta) if meta.topic_id < topic.topic_id => tracing::debug!(topic = %topic.name, "metadata of an older topic"),
                     Ok(_) => shared.retire(&topic, &Error::Invalid(format!("{} was deleted and created anew", topic.name))),
                     Err(error) if error.code() == Some(Code::UnknownTopic) => shared.retire(&topic, &error),
-                    // The batches' own tries tell of it.
+                    // The batches' own retries report the error.
                     Err(error) => tracing::debug!(topic = %topic.name, %error, "no metadata"),
                 }
-                // A new leader is found when it is there, not when the batches are tried again.
+                // Keep polling, so that a new leader is found without waiting for the next retry.
                 if shared.inbox().ended || !shared.is_troubled(&topic) {
                     break;
                 }
@@ -448,7 +452,7 @@ impl Shared {
         topics.iter().for_each(|topic| self.refresh(topic));
     }
 
-    /// Gives up a topic that was deleted. The next record for its name asks for it anew.
+    /// Fails the queued batches of a deleted topic. The next record for that name fetches metadata again.
     fn retire(&self, topic: &Arc<TopicSink>, error: &Error) {
         let mut topics = self.topics.write().expect("no code panics while it holds this lock");
         let Some(sinks) = topics.get(&*topic.name).filter(|t| Arc::ptr_eq(&t.0, topic)).cloned() else { return };
@@ -459,7 +463,7 @@ impl Shared {
         }
         drop(topics);
         self.client.forget_topic(&topic.name);
-        // What is in flight fails when it comes back.
+        // In-flight batches fail when their responses arrive.
         let error = topic.gone.get_or_init(|| error.clone());
         for sink in &sinks.1 {
             let (decided, freed) = sink.lock().fail_all(error);
@@ -488,7 +492,7 @@ impl Shared {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Tells the deliveries of decided batches, and frees their memory.
+    /// Completes the deliveries of finished batches and frees their memory.
     fn conclude(&self, decided: impl IntoIterator<Item = lane::Decided>, freed: usize) {
         self.room.add_permits(freed);
         for lane::Decided { done, outcome } in decided {

@@ -1,8 +1,8 @@
-//! Which partition a record goes to.
+//! Partition selection for produced records.
 
 use std::{fmt, sync::Arc};
 
-/// What a partitioner may look at.
+/// The input of a custom partitioner.
 #[derive(Clone, Copy, Debug)]
 pub struct Choice<'a> {
     /// The topic.
@@ -11,28 +11,27 @@ pub struct Choice<'a> {
     pub key: Option<&'a [u8]>,
     /// The record's value.
     pub value: Option<&'a [u8]>,
-    /// The topic's partitions, at least 1.
+    /// The topic's partition count, at least 1.
     pub partitions: u32,
 }
 
 type Custom = dyn Fn(Choice<'_>) -> u32 + Send + Sync;
 
-/// How records that name no partition are spread.
+/// The strategy for records without an explicit partition.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// By the key's hash, the same as Kafka's Java client has it, so that both find a key in the same place. Records without a key
-    /// stay with one partition for about a batch, then go on to another: few large batches instead of many small ones.
+    /// Partitions by key hash, compatible with Kafka's Java client. Records without a key stick to one partition for about a batch, which yields fewer, larger batches.
     #[default]
     Key,
-    /// One after the other, whatever the key.
+    /// Cycles through the partitions, ignoring the key.
     RoundRobin,
-    /// A function of one's own. What it returns is taken modulo the number of partitions.
+    /// A custom function. Its result is taken modulo the partition count.
     Custom(Arc<Custom>),
 }
 
 impl Partitioner {
-    /// A function of one's own.
+    /// Creates a partitioner from a function.
     ///
     /// ```
     /// use millpond_client::Partitioner;
@@ -54,7 +53,7 @@ impl fmt::Debug for Partitioner {
     }
 }
 
-/// The partition of a key, as Kafka's default partitioner has it. `partitions` is at least 1.
+/// Returns the partition that Kafka's default partitioner chooses for a key. `partitions` is at least 1.
 #[must_use]
 pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     (murmur2(key) as u32 & 0x7fff_ffff) % partitions.max(1)
@@ -87,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_those_of_kafkas_java_client() {
+    fn hashes_match_kafka_java_client() {
         for (bytes, hash) in [
             ("21", -973_932_308),
             ("foobar", -790_332_482),

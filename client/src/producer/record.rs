@@ -1,4 +1,4 @@
-//! A record on its way out.
+//! The record type for producing.
 
 /// A record to be sent. It borrows its bytes: they are copied once, into the batch.
 ///
@@ -24,14 +24,14 @@ impl<'a> ProducerRecord<'a> {
         Self { topic, ..Self::default() }
     }
 
-    /// Its key. Records of one key keep their order.
+    /// Sets the key. Records with the same key keep their order.
     #[must_use]
     pub fn key<K: AsRef<[u8]> + ?Sized>(mut self, key: &'a K) -> Self {
         self.key = Some(key.as_ref());
         self
     }
 
-    /// Its value. Without one it is a tombstone: in a compacted topic it deletes its key.
+    /// Sets the value. A record without a value is a tombstone, which deletes its key in a compacted topic.
     #[must_use]
     pub fn value<V: AsRef<[u8]> + ?Sized>(mut self, value: &'a V) -> Self {
         self.value = Some(value.as_ref());
@@ -52,14 +52,14 @@ impl<'a> ProducerRecord<'a> {
         self
     }
 
-    /// The partition it goes to, instead of the partitioner's choice.
+    /// Sets the partition explicitly, bypassing the partitioner.
     #[must_use]
     pub fn partition(mut self, partition: u32) -> Self {
         self.partition = Some(partition);
         self
     }
 
-    /// When it happened, in milliseconds since 1970, instead of now.
+    /// Sets the timestamp in milliseconds since 1970. Default: the current time.
     #[must_use]
     pub fn timestamp_ms(mut self, ms: i64) -> Self {
         self.timestamp_ms = Some(ms);

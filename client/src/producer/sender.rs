@@ -1,8 +1,6 @@
-//! The task behind a producer: it takes batches that are ripe out of the lanes, gathers those of one core into frames, and hands
-//! them to that core's connection. Replies settle their batches in the connection's task, where they are read.
+//! The producer's sender task: takes ready batches from the send queues, groups them into frames per core, and submits them to that core's connection. Responses are handled on the connection's task.
 //!
-//! One look at everything that is listed makes at most one frame, and so one write, per connection and 2 MiB. Nobody else
-//! takes batches out of lanes, so what leaves a lane in order is written in order.
+//! One pass over the scheduled queues produces one frame, and so one write, per connection and 2 MiB. Only this task takes batches from the queues, so they are written in queue order.
 
 use super::{
     Inbox, Shared, Sink,
@@ -27,11 +25,11 @@ use std::{
 };
 use tokio::time::sleep_until;
 
-/// Batches of one frame, in bytes; a larger batch gets a frame of its own.
+/// Maximum batch bytes per frame. A larger batch gets its own frame.
 const FRAME_BYTES: usize = 2 * 1024 * 1024;
-/// Batches of one frame.
+/// Maximum number of batches per frame.
 const FRAME_BATCHES_MAX: usize = 1_000;
-/// How often what is known of topics is asked anew, so that partitions which were added are found.
+/// Interval of the metadata refresh that discovers added partitions.
 const REFRESH: Duration = Duration::from_secs(300);
 
 /// Batches for one endpoint.
@@ -40,13 +38,13 @@ struct Parcel {
     batches: Vec<(Arc<Sink>, Box<Batch>)>,
 }
 
-/// See the module.
+/// State of the sender task.
 pub(super) struct Sender {
     shared: Arc<Shared>,
-    /// When to look at which lane again, if nothing happens before.
+    /// The next poll time of each queue, with its sink id.
     timers: BTreeSet<(Instant, u64)>,
     due: HashMap<u64, (Instant, Arc<Sink>)>,
-    /// Endpoints that asked for silence, and the lanes that wait for its end.
+    /// Throttled endpoints and the time at which each throttle ends.
     silent: HashMap<Arc<str>, Instant>,
     refresh_at: Instant,
 }
@@ -57,7 +55,7 @@ impl Sender {
         Self { shared, timers: BTreeSet::new(), due: HashMap::new(), silent: HashMap::new(), refresh_at }
     }
 
-    /// Runs until the producer is closed and everything is decided.
+    /// Runs until the producer is closed and all batches have completed.
     pub(super) async fn run(mut self) {
         let mut closing = false;
         loop {
@@ -93,9 +91,9 @@ impl Sender {
         }
     }
 
-    /// Looks at lanes that are listed, and at those whose time has come, and sends what is ripe.
+    /// Polls the scheduled queues and those with expired timers, and sends the ready batches.
     fn look(&mut self, listed: Vec<Arc<Sink>>, now: Instant, closing: bool) {
-        // When somebody waits for memory, nothing waits for company.
+        // Skip lingering while a caller is waiting for memory.
         let all = if self.shared.waiting.load(Ordering::Acquire) > 0 { self.shared.all_sinks() } else { Vec::new() };
         let hurry = closing || !all.is_empty();
         let mut parcels = BTreeMap::new();
@@ -117,7 +115,7 @@ impl Sender {
         }
     }
 
-    /// Takes out of one lane what is ripe.
+    /// Expires overdue batches of one queue and takes those that are ready to send.
     fn attend(&mut self, sink: &Arc<Sink>, now: Instant, hurry: bool, parcels: &mut BTreeMap<Arc<str>, Parcel>) {
         let rules = &self.shared.rules;
         let mut lane = sink.lock();
@@ -148,7 +146,7 @@ impl Sender {
         }
     }
 
-    /// Has a lane looked at by then; looking sooner does no harm.
+    /// Schedules a poll of a queue no later than `at`. An earlier poll is harmless.
     fn look_again(&mut self, sink: &Arc<Sink>, at: Instant) {
         match self.due.get(&sink.id) {
             Some((known, _)) if *known <= at => return,
@@ -191,14 +189,14 @@ impl Sender {
     }
 }
 
-/// A frame in the making.
+/// A produce frame under construction.
 #[derive(Default)]
 struct Draft {
     message: Produce,
     payload: Vec<Bytes>,
     bytes: usize,
     sent: Vec<(Arc<Sink>, u64)>,
-    /// Known once it is submitted.
+    /// The request handle, set when the frame is submitted.
     fate: Arc<OnceLock<Sent>>,
 }
 
@@ -218,13 +216,12 @@ impl Draft {
         let (sent, shared, endpoint) = (self.sent, Arc::clone(shared), Arc::clone(conn.endpoint()));
         let callback = Box::new(move |replied| shared.replied(&endpoint, sent, replied));
         let fate = conn.submit(Kind::Produce, &self.message, &self.payload, Duration::ZERO, Some(callback));
-        // Nobody else sets it.
+        // Cannot fail: the cell is set only here.
         let _ = self.fate.set(fate);
     }
 }
 
-/// The bytes of a batch that nobody will answer. When the connection lets go of them they are written, or lost; either way
-/// their memory is free.
+/// The bytes of a batch sent with `Acks::None`. The connection drops them once they are written or lost, which completes the batch and frees its memory.
 struct Unanswered {
     bytes: Bytes,
     sink: Option<Arc<Sink>>,
@@ -249,7 +246,7 @@ impl Drop for Unanswered {
 const DOING: &str = "delivering records";
 
 impl Shared {
-    /// Takes the reply to a frame of batches, or the news that there will be none.
+    /// Handles the response to a produce frame, or its connection error.
     fn replied(self: &Arc<Self>, endpoint: &Arc<str>, sent: Vec<(Arc<Sink>, u64)>, replied: Result<Frame, Broken>) {
         let reply = replied.map_err(|broken| broken.error(DOING)).and_then(|frame| client::answer::<ProduceReply>(DOING, &frame));
         let reply = reply.and_then(|reply| {
@@ -297,10 +294,10 @@ impl Shared {
         let (code, there) = (failure.code(), redirection(&failure));
         let error = Error::refused(DOING, failure);
         match code {
-            // Whoever has led the partition knows best who does.
+            // Follow the former leader's hint, which is the most recent information.
             Code::NotOwner if there.is_some_and(|there| sink.lock().redirect(endpoint, &there)) => Outcome::Moved(error),
             Code::OutOfOrderSequence if self.rules.producer_id.is_some() => Outcome::Gap(error),
-            // Whether the topic is really gone is asked, too: cores learn of changes one after the other.
+            // Refresh to confirm that the topic is really gone: cores apply metadata changes at different times.
             Code::NotOwner | Code::UnknownTopic => {
                 self.refresh(&sink.topic);
                 Outcome::Again { wait: error.retry_after(), error }
@@ -310,7 +307,7 @@ impl Shared {
         }
     }
 
-    /// Settles one batch, and has the sender look whether the lane has more.
+    /// Applies the outcome of one batch and reschedules its queue if it has more.
     pub(super) fn settle(&self, sink: &Arc<Sink>, number: u64, outcome: Outcome) {
         let mut lane = sink.lock();
         let backoff = self.client.backoff();

@@ -1,4 +1,4 @@
-//! Administration and connections: tries, and what errors say.
+//! Tests of administration, connection handling, retries and error reporting.
 
 use crate::{
     client,
@@ -12,7 +12,7 @@ use millpond_client::{
 use std::time::{Duration, Instant};
 
 #[tokio::test]
-async fn topics_groups_and_quotas_are_looked_after() {
+async fn manages_topics_groups_and_quotas() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let admin = client.admin();
@@ -55,16 +55,16 @@ async fn topics_groups_and_quotas_are_looked_after() {
 }
 
 #[tokio::test]
-async fn what_may_be_repeated_is_and_what_may_not_says_so() {
+async fn retries_only_requests_that_are_safe_to_repeat() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let admin = client.admin();
-    // Reading changes nothing: tried again.
+    // Read-only requests are retried.
     mock.hook(|_, kind, before, _| (kind == Kind::Metadata && before % 2 == 1).then_some(Fault::DropAfter));
     for _ in 0..5 {
         admin.list_topics(false).await.expect("told in the end");
     }
-    // Creating may have happened: tried again, by a number that tells what it has made from what was there.
+    // A create with an unknown outcome is retried. Its attempt id identifies the topic as its own.
     let mut answers = 0;
     mock.hook(move |_, kind, _, _| {
         answers += i32::from(kind == Kind::CreateTopic);
@@ -73,13 +73,13 @@ async fn what_may_be_repeated_is_and_what_may_not_says_so() {
     assert!(admin.create_topic(NewTopic::new("t")).await.expect("created once").1, "it is new");
     let error = admin.create_topic(NewTopic::new("t")).await.expect_err("another one's");
     assert_eq!(error.code(), Some(Code::TopicExists), "{error}");
-    // Deleting may have happened: told.
+    // A delete with an unknown outcome is reported, not retried.
     mock.hook(|_, kind, _, _| (kind == Kind::DeleteTopic).then_some(Fault::DropAfter));
     let error = admin.delete_topic("t", false).await.expect_err("unanswered");
     assert!(matches!(error, Error::Lost { .. }), "{error}");
     assert_eq!(error.effect(), Effect::Unknown);
     assert!(error.advice().contains("may have taken effect"));
-    // A refusal that passes took no effect: tried again.
+    // A transient error had no effect, so the request is retried.
     let mut left = 3;
     mock.hook(move |_, kind, _, _| {
         left -= i32::from(kind == Kind::CreateTopic);
@@ -89,7 +89,7 @@ async fn what_may_be_repeated_is_and_what_may_not_says_so() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_silent_or_not_there_is_given_up() {
+async fn unresponsive_or_unreachable_server_fails_promptly() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     mock.hook(|_, kind, _, _| (kind == Kind::ListGroups).then_some(Fault::Silence));
@@ -108,9 +108,9 @@ async fn a_server_that_is_silent_or_not_there_is_given_up() {
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
-/// A machine that is gone refuses nothing: it says nothing.
+/// A dead machine does not refuse connections; it just never responds.
 #[tokio::test]
-async fn the_next_server_is_asked_while_one_is_silent() {
+async fn bootstrap_skips_unresponsive_server() {
     let mock = Mock::start(1).await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let address = silent.local_addr().expect("bound").to_string();
@@ -120,7 +120,7 @@ async fn the_next_server_is_asked_while_one_is_silent() {
 }
 
 #[tokio::test]
-async fn the_next_server_is_asked_when_one_is_gone() {
+async fn fails_over_to_next_server() {
     let mock = Mock::start(2).await;
     mock.hook(|node, _, _, _| (node == 0).then_some(Fault::DropBefore));
     let client = Client::builder().bootstrap(&mock.address()).bootstrap(&mock.address_of(1)).connect().await.expect("one answers");
@@ -130,13 +130,13 @@ async fn the_next_server_is_asked_when_one_is_gone() {
 }
 
 #[tokio::test]
-async fn something_else_than_a_server_is_told() {
+async fn reports_peer_with_another_protocol() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let web = tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let answer = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
-            // Whoever has gone already does not want to know.
+            // The client may already have disconnected.
             let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, answer).await;
         }
     });

@@ -1,4 +1,4 @@
-//! Consuming: positions, groups that change, and commits.
+//! Consumer tests: positions, rebalances and offset commits.
 
 use crate::{
     client,
@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// Longer than anything takes; shows as a failure, since it is looked at.
+/// Upper bound for any wait. Reaching it fails the test.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
@@ -30,7 +30,7 @@ async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
 async fn next(consumer: &mut Consumer) -> usize {
     let began = tokio::time::Instant::now();
     let record = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time").expect("not the end").expect("read");
-    // A time-out looks once more before it gives up, and would hide that nobody was woken.
+    // `timeout` polls once more when it expires, which would hide a lost wake-up.
     assert!(began.elapsed() < PATIENCE, "nobody was woken");
     std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number")
 }
@@ -43,9 +43,9 @@ async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// Whoever had a partition says who has it, and where: nobody else has to be asked, and reading goes on there at once.
+/// The consumer follows the old owner's redirect immediately, without a metadata request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_old_owner_tells_readers_of_the_new_one() {
+async fn consumer_follows_redirect() {
     let mock = Mock::start(3).await;
     mock.topic("t", 1);
     mock.0.directs.store(true, Ordering::Relaxed);
@@ -65,7 +65,7 @@ async fn the_old_owner_tells_readers_of_the_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_come_as_they_are_produced() {
+async fn delivers_records_as_they_are_produced() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
@@ -88,7 +88,7 @@ async fn records_come_as_they_are_produced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_partition_is_left_alone() {
+async fn paused_partition_delivers_nothing() {
     let mock = Mock::start(1).await;
     mock.topic("t", 2);
     let client = client(&mock).await;
@@ -104,7 +104,7 @@ async fn a_paused_partition_is_left_alone() {
     for n in [0, 2] {
         assert_eq!(next(&mut consumer).await, n);
     }
-    // In the middle of what was fetched.
+    // Pause in the middle of a fetched chunk.
     consumer.pause("t", 0).expect("read");
     produce(&client, 2, 11, 12).await;
     assert_eq!(next(&mut consumer).await, 11);
@@ -115,7 +115,7 @@ async fn a_paused_partition_is_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_goes_on_where_it_left_off() {
+async fn group_resumes_from_committed_offset() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
@@ -137,7 +137,7 @@ async fn a_group_goes_on_where_it_left_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_processed_is_committed_in_the_background() {
+async fn auto_commit_commits_processed_records() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
@@ -163,7 +163,7 @@ async fn what_was_processed_is_committed_in_the_background() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_share_partitions_and_hand_them_over() {
+async fn rebalance_moves_partitions_between_members() {
     let mock = Mock::start(2).await;
     mock.topic("t", 4);
     let client = client(&mock).await;
@@ -189,7 +189,7 @@ async fn members_share_partitions_and_hand_them_over() {
         let n = next(&mut one).await;
         assert!(seen.insert(n), "{n} twice");
     }
-    // The last record before the hand-over was in hand, not processed: it may come again.
+    // The last record before the rebalance was delivered but not processed, so it may be redelivered.
     let mut again = 0;
     while seen.len() < 200 {
         again += u32::from(!seen.insert(next(&mut two).await));
@@ -203,7 +203,7 @@ async fn members_share_partitions_and_hand_them_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_forgotten_joins_again() {
+async fn unknown_member_rejoins() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
@@ -222,7 +222,7 @@ async fn a_member_that_was_forgotten_joins_again() {
     assert_eq!(seen, (10..20).collect());
 }
 
-/// A consumer that has read 10 records of 100, committed 5 of them, and waits for its heartbeats to go wrong.
+/// Returns a consumer that has read 10 of 100 records and committed 5.
 async fn ten_read_and_five_committed(mock: &Mock, client: &Client) -> Consumer {
     mock.topic("t", 1);
     produce(client, 1, 0, 100).await;
@@ -235,9 +235,9 @@ async fn ten_read_and_five_committed(mock: &Mock, client: &Client) -> Consumer {
     consumer
 }
 
-/// Nobody is in the group, so that a commit from outside would be taken: and the next member would go on behind what it hands out.
+/// The group is empty, so it would accept a non-member commit, and the next member would skip those records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_no_member_any_more_commits_nothing() {
+async fn removed_member_cannot_commit() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let consumer = ten_read_and_five_committed(&mock, &client).await;
@@ -252,7 +252,7 @@ async fn whoever_is_no_member_any_more_commits_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_read_in_one_membership_is_not_committed_in_the_next() {
+async fn offsets_from_previous_membership_are_not_committed() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let mut consumer = ten_read_and_five_committed(&mock, &client).await;
@@ -267,16 +267,15 @@ async fn what_was_read_in_one_membership_is_not_committed_in_the_next() {
     assert_eq!(mock.committed("g", "t", 0), Some(6));
 }
 
-/// A commit is repeated, since its connection was lost, while the member loses what it reads and gets it back: if the commit is kept in the
-/// end, then that is where the member goes on.
+/// A commit is retried after a lost connection while the member loses and regains its partition. If the commit succeeds, the member resumes from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_goes_on_from_its_last_commit() {
+async fn rejoined_member_resumes_from_last_commit() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let mut consumer = ten_read_and_five_committed(&mock, &client).await;
     let (mut commits, mut beats, mut asked) = (0, 0, false);
     mock.hook(move |_, kind, _, _| match kind {
-        // The server still knows it: only the member has given up.
+        // The server still knows the member; only the client considers the membership lost.
         Kind::GroupHeartbeat => {
             beats += 1;
             (beats == 1).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "who are you", "join")))
@@ -285,7 +284,7 @@ async fn a_member_goes_on_from_its_last_commit() {
             asked = true;
             None
         }
-        // Until it asks where to go on; or for so long that it would have.
+        // Drop commits until the member fetches its offsets, or has had ample time to.
         Kind::CommitOffsets => {
             commits += 1;
             (!asked && commits < 40).then_some(Fault::DropBefore)
@@ -302,7 +301,7 @@ async fn a_member_goes_on_from_its_last_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consumers_outlive_lost_connections() {
+async fn consumer_survives_lost_connections() {
     for fault in [Fault::DropBefore, Fault::DropAfter, Fault::HalfReply, Fault::Silence] {
         let mock = Mock::start(1).await;
         mock.topic("t", 2);
@@ -336,7 +335,7 @@ async fn consumers_outlive_lost_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn positions_out_of_range_are_reset_as_asked() {
+async fn out_of_range_offset_follows_reset_policy() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let client = client(&mock).await;
@@ -352,7 +351,7 @@ async fn positions_out_of_range_are_reset_as_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_are_json_where_they_should_be() {
+async fn json_values_round_trip() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     struct Order {
         customer: String,

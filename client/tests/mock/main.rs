@@ -1,4 +1,4 @@
-//! The client against a mock server that fails on order.
+//! Client tests against a mock server with fault injection.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -15,7 +15,7 @@ use millpond_client::Client;
 use server::Mock;
 use std::time::Duration;
 
-/// A client that is quick to try again and to give up.
+/// Returns a client with short backoffs and timeouts.
 async fn client(mock: &Mock) -> Client {
     Client::builder()
         .bootstrap(&mock.address())

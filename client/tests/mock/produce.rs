@@ -1,4 +1,4 @@
-//! Producing: order, no duplicates, bounds, and what errors say.
+//! Producer tests: ordering, deduplication, memory limits and error reporting.
 
 use crate::{
     client,
@@ -24,7 +24,7 @@ fn expected(n: usize) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_arrive_in_order_and_deliveries_tell_their_offsets() {
+async fn records_arrive_in_order_and_deliveries_report_offsets() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
@@ -47,7 +47,7 @@ async fn records_arrive_in_order_and_deliveries_tell_their_offsets() {
 
 /// Whatever happens to connections and replies, each record is appended once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tries_after_lost_connections_keep_order_and_make_no_duplicates() {
+async fn retries_preserve_order_without_duplicates() {
     let faults = [Fault::DropBefore, Fault::DropAfter, Fault::HalfReply, Fault::Garbage, Fault::Silence];
     for (round, fault) in faults.into_iter().enumerate() {
         let mock = Mock::start(1).await;
@@ -73,7 +73,7 @@ async fn tries_after_lost_connections_keep_order_and_make_no_duplicates() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_that_pass_are_tried_again() {
+async fn transient_errors_are_retried() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     mock.hook(|_, kind, before, _| {
@@ -89,7 +89,7 @@ async fn refusals_that_pass_are_tried_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_that_moves_is_followed() {
+async fn producer_follows_moved_partition() {
     let mock = Mock::start(2).await;
     mock.topic("t", 2);
     let producer = client(&mock).await.producer().batch_bytes(1024).build().await.expect("built");
@@ -104,13 +104,13 @@ async fn a_partition_that_moves_is_followed() {
     assert_eq!(mock.values("t", 0), expected(600));
 }
 
-/// Whoever led a partition says who does, and where: nobody else has to be asked, and records go there at once.
+/// The producer follows the old owner's redirect immediately, without a metadata request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_old_owner_tells_of_the_new_one() {
+async fn producer_follows_redirect() {
     let mock = Mock::start(3).await;
     mock.topic("t", 1);
     mock.0.directs.store(true, Ordering::Relaxed);
-    // No wait for another try would end in time.
+    // Any backoff would exceed the delivery timeout.
     let client = Client::builder().bootstrap(&mock.address()).backoff(Duration::from_secs(60), Duration::from_secs(60));
     let client = client.connect().await.expect("the mock answers");
     let producer = client.producer().batch_bytes(1024).delivery_timeout(Duration::from_secs(20)).build().await.expect("built");
@@ -128,9 +128,9 @@ async fn the_old_owner_tells_of_the_new_one() {
     assert_eq!(mock.values("t", 0), expected(sent));
 }
 
-/// A connection that broke while nobody needed it is made anew at once when it is needed.
+/// A connection that failed while unused reconnects without backoff when it is needed again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_was_away_for_a_while_is_not_waited_for() {
+async fn reconnect_skips_elapsed_backoff() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
     mock.0.directs.store(true, Ordering::Relaxed);
@@ -138,7 +138,7 @@ async fn an_owner_that_was_away_for_a_while_is_not_waited_for() {
     let client = Client::builder().bootstrap(&mock.address_of(1)).backoff(wait, wait).connect().await.expect("the mock answers");
     let producer = client.producer().build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
-    // Its owner ends the connection, which nobody notices who sends elsewhere.
+    // The old owner closes the connection, which stays closed while the producer sends elsewhere.
     mock.state().topics.get_mut("t").expect("created").partitions[0].owner = 1;
     mock.hook(|node, kind, _, _| (node == 0 && kind == Kind::Produce).then_some(Fault::DropBefore));
     send(&producer, 1).await.await.expect("delivered");
@@ -151,9 +151,9 @@ async fn an_owner_that_was_away_for_a_while_is_not_waited_for() {
     assert_eq!(mock.values("t", 0), expected(3));
 }
 
-/// What waits for a connection to an owner that has ended goes to the new one as soon as that is known.
+/// Batches waiting to connect to a stopped owner go to the new owner as soon as it is known.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_has_ended_is_not_waited_for() {
+async fn owner_change_aborts_pending_reconnect() {
     let (mock, partitions) = (Mock::start(2).await, 16);
     mock.topic("t", partitions);
     let owned_by = |owner| mock.state().topics.get_mut("t").expect("created").partitions.iter_mut().for_each(|p| p.owner = owner);
@@ -174,7 +174,7 @@ async fn an_owner_that_has_ended_is_not_waited_for() {
     mock.deafen(1);
     mock.hook(|node, kind, _, _| (node == 1 && kind == Kind::Produce).then_some(Fault::DropBefore));
     let sent = send_all("second").await;
-    // Each try of each partition makes the next connection wait for longer.
+    // Every retry of every partition increases the reconnect backoff.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let began = std::time::Instant::now();
     owned_by(0);
@@ -185,9 +185,9 @@ async fn an_owner_that_has_ended_is_not_waited_for() {
     (0..partitions).for_each(|partition| assert_eq!(mock.values("t", partition), ["first", "second"]));
 }
 
-/// Two that name each other are not asked in turns without end.
+/// Two servers that redirect to each other do not cause a busy loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owners_that_send_us_around_are_given_time() {
+async fn redirect_loop_backs_off() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
     mock.0.directs.store(true, Ordering::Relaxed);
@@ -227,24 +227,24 @@ async fn memory_is_bounded_and_senders_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_say_whether_it_took_effect() {
+async fn errors_report_their_effect() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let short = |c: &Client| c.producer().delivery_timeout(Duration::from_millis(300));
     let client = client(&mock).await;
-    // Refused for good: surely not appended.
+    // Permanent error: definitely not appended.
     mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "mend it"))));
     let producer = short(&client).build().await.expect("built");
     let error = send(&producer, 0).await.await.expect_err("refused");
     assert_eq!((error.effect(), error.code(), error.advice()), (Effect::None, Some(Code::BadBatch), "mend it"));
     assert_eq!(producer.flush().await.expect_err("told by flush, too").code(), Some(Code::BadBatch));
     producer.flush().await.expect("told once");
-    // Refused till its time was up: surely not appended.
+    // Transient errors until the timeout: definitely not appended.
     mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::DiskFull, "full", "make room"))));
     let error = send(&producer, 1).await.await.expect_err("no room");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
     assert_eq!((error.effect(), error.code()), (Effect::None, Some(Code::DiskFull)));
-    // Appended, and the answer was lost each time: nobody knows.
+    // Appended, but every response was lost: the outcome is unknown.
     mock.hook(|_, kind, _, _| (kind == Kind::Produce).then_some(Fault::DropAfter));
     let producer = short(&client).build().await.expect("built");
     let error = send(&producer, 2).await.await.expect_err("unanswered");
@@ -257,9 +257,9 @@ async fn errors_say_whether_it_took_effect() {
     assert_eq!(error.effect(), Effect::None, "{error}");
 }
 
-/// After a batch was given up the ones behind it still get there, in order.
+/// After a batch fails, later batches are still delivered in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_that_is_given_up_leaves_no_gap_in_the_sequence() {
+async fn failed_batch_leaves_no_sequence_gap() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let producer = client(&mock).await.producer().build().await.expect("built");
@@ -313,7 +313,7 @@ async fn without_acknowledgements_memory_is_free_once_written() {
     }
     producer.close().await.expect("written");
     assert_eq!(producer.buffered_bytes(), 0);
-    // Nobody says when they have arrived.
+    // Without acknowledgements, poll until the records have arrived.
     for _ in 0..500 {
         if mock.state().topics["t"].partitions[0].end == 1_000 {
             break;
@@ -324,7 +324,7 @@ async fn without_acknowledgements_memory_is_free_once_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_is_deleted_fails_what_waits_and_one_created_anew_is_found() {
+async fn deleted_topic_fails_pending_records_and_recreated_topic_is_found() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let producer = client(&mock).await.producer().build().await.expect("built");
@@ -336,10 +336,9 @@ async fn a_topic_that_is_deleted_fails_what_waits_and_one_created_anew_is_found(
     assert_eq!(send(&producer, 2).await.await.expect("delivered").offset, Some(0));
 }
 
-/// Somebody says that a topic is gone, or tells of an older one of its name, and it is there all the time, and knows what the producer has sent to it before:
-/// what comes next is not taken for that.
+/// A server wrongly reports the topic as deleted, or returns an older topic id, while the topic keeps its producer state. Later batches must not be mistaken for duplicates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_only_seemed_to_be_gone_goes_on() {
+async fn stale_topic_metadata_causes_no_false_duplicates() {
     let mock = Mock::start(1).await;
     mock.topic("other", 1);
     mock.topic("t", 1);
@@ -350,7 +349,7 @@ async fn a_topic_that_only_seemed_to_be_gone_goes_on() {
         send(&producer, 100).await.await.expect_err("it is gone");
         mock.state().topics.insert("t".into(), hidden);
     }
-    // Metadata of an older one: the next batch is refused by a server that has not heard of the topic, and asked for there.
+    // Older topic id: a server with stale metadata rejects the next batch and also serves the refresh.
     let id = std::mem::replace(&mut mock.state().topics.get_mut("t").expect("there").id, 0);
     let first = mock.count(Kind::Produce);
     mock.hook(move |_, kind, before, _| {
@@ -402,10 +401,9 @@ async fn many_tasks_share_a_producer() {
     assert_eq!(last, [Some(999); 8]);
 }
 
-/// A topic was deleted and created anew while a producer knew the old one: what it sends lands in the new one, by its name. Then the answer is
-/// lost, and with it whether it has landed: that there is another topic now does not tell.
+/// The topic is recreated while the producer has the old metadata, so a batch is appended to the new topic by name. Its response is lost. The changed topic id does not reveal whether it was appended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_may_have_landed_in_a_topic_created_anew_is_told_so() {
+async fn lost_response_from_recreated_topic_has_unknown_effect() {
     let mock = Mock::start(1).await;
     mock.topic("t", 1);
     let client = client(&mock).await;

@@ -1,4 +1,4 @@
-//! Replays: complete, in order, bounded, and through faults.
+//! Replay tests: completeness, ordering, memory limits and fault handling.
 
 use crate::{
     client,
@@ -22,7 +22,7 @@ async fn fill(mock: &Mock, partitions: usize, records: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_record_comes_once_and_in_order() {
+async fn delivers_every_record_once_in_order() {
     let mock = Mock::start(2).await;
     fill(&mock, 5, 3_000).await;
     let client = client(&mock).await;
@@ -42,7 +42,7 @@ async fn every_record_comes_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stretch_begins_and_ends_where_it_was_asked_to() {
+async fn range_starts_and_ends_at_requested_positions() {
     let mock = Mock::start(1).await;
     fill(&mock, 2, 1_000).await;
     let client = client(&mock).await;
@@ -105,7 +105,7 @@ async fn reversed_range_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stretch_beyond_the_end_is_waited_for() {
+async fn range_beyond_log_end_waits_for_records() {
     let mock = Mock::start(1).await;
     fill(&mock, 1, 10).await;
     let client = client(&mock).await;
@@ -137,7 +137,7 @@ async fn partitions_are_merged_by_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batches_come_whole() {
+async fn batches_are_delivered_intact() {
     let mock = Mock::start(1).await;
     fill(&mock, 1, 1_000).await;
     let mut batches = client(&mock).await.replay("t").from(Position::Offset(3)).to(Position::Offset(997)).batches().await.expect("begun");
@@ -175,7 +175,7 @@ async fn lost_connections_and_moves_do_not_lose_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_and_trimmed_offsets_are_told() {
+async fn corruption_and_deleted_offsets_are_reported() {
     let mock = Mock::start(1).await;
     fill(&mock, 1, 100).await;
     let client = client(&mock).await;
@@ -199,7 +199,7 @@ async fn damage_and_trimmed_offsets_are_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_fetched_ahead_is_bounded() {
+async fn prefetch_is_bounded() {
     let mock = Mock::start(1).await;
     mock.topic("t", 2);
     let client = client(&mock).await;
@@ -211,7 +211,7 @@ async fn what_is_fetched_ahead_is_bounded() {
     producer.close().await.expect("delivered");
     let mut replay = client.replay("t").buffer_bytes(256 * 1024).records().await.expect("begun");
     replay.next().await.expect("a record").expect("read");
-    // Nobody reads on: fetching must come to rest, far from the 4 MB that there are.
+    // The reader has stopped, so fetching must stop well short of the 4 MB in the topic.
     let mut before = 0;
     loop {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;

@@ -1,7 +1,6 @@
-//! A server of the native protocol for tests: topics in memory, and faults on order.
+//! A mock server for the native protocol, with in-memory topics and fault injection.
 //!
-//! It answers as the real one is documented to: replies in the order of requests, batches with base offsets, the last five
-//! batches of a producer remembered. Each node is a listener; partition N lives on node `owners[N]`.
+//! It follows the real server's documented behaviour: responses in request order, batches with base offsets, and deduplication of a producer's last five batches. Each node is a listener, and each partition has one owning node.
 
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Header, check, stamp};
@@ -25,26 +24,26 @@ use tokio::{
     sync::Notify,
 };
 
-/// What happens to a request.
+/// A fault injected into a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// The connection ends before anything is done.
+    /// Closes the connection before executing the request.
     DropBefore,
-    /// It is done, and the connection ends before the reply.
+    /// Executes the request and closes the connection without responding.
     DropAfter,
-    /// It is done, and half of the reply is sent before the connection ends.
+    /// Executes the request, sends half of the response and closes the connection.
     HalfReply,
-    /// It is not done and never answered; the connection stays.
+    /// Ignores the request and keeps the connection open.
     Silence,
-    /// It is refused.
+    /// Rejects the request with this error.
     Refuse(Failure),
-    /// It is done, and the reply is late.
+    /// Executes the request and delays the response.
     Late(Duration),
-    /// It is done, and the reply is not a frame.
+    /// Executes the request and responds with bytes that are not a frame.
     Garbage,
 }
 
-/// What a hook sees: node, kind, the number of such requests before, and the frame.
+/// A fault injection hook. Receives the node, the request kind, the number of earlier requests of that kind, and the frame.
 pub(crate) type Hook = Box<dyn FnMut(usize, Kind, u64, &Frame) -> Option<Fault> + Send>;
 
 #[derive(Default)]
@@ -77,7 +76,7 @@ struct Group {
 #[derive(Default, Clone)]
 struct Member {
     epoch: i64,
-    /// The epoch that it joined with: an older one is of an earlier membership.
+    /// The epoch at which the member joined. Older epochs belong to an earlier membership.
     joined: i64,
     topics: Vec<String>,
     assigned: Vec<(String, u32)>,
@@ -99,7 +98,7 @@ pub(crate) struct Server {
     state: Mutex<State>,
     grown: Notify,
     producer_ids: AtomicU64,
-    /// Whoever refuses for another node says where that is.
+    /// Whether `NotOwner` errors include the owner's address.
     pub(crate) directs: AtomicBool,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
@@ -110,11 +109,11 @@ impl Drop for Server {
     }
 }
 
-/// Handle of a test.
+/// A test's handle to the mock server.
 pub(crate) struct Mock(pub Arc<Server>);
 
 impl Mock {
-    /// Starts with so many nodes.
+    /// Starts a mock server with the given number of nodes.
     pub(crate) async fn start(nodes: usize) -> Self {
         let mut listeners = Vec::new();
         for _ in 0..nodes {
@@ -135,7 +134,7 @@ impl Mock {
                 while let Ok((stream, _)) = listener.accept().await {
                     let Some(server) = weak.upgrade() else { return };
                     tokio::spawn(async move {
-                        // A client that goes away is none of ours.
+                        // Client disconnects are expected.
                         let _ = server.serve(node, stream).await;
                     });
                 }
@@ -153,7 +152,7 @@ impl Mock {
         self.0.addrs[node].to_string()
     }
 
-    /// The node listens no longer; connections that stand stay.
+    /// Closes a node's listener. Established connections stay open.
     pub(crate) fn deafen(&self, node: usize) {
         self.0.tasks.lock().expect("whole")[node].abort();
     }
@@ -162,12 +161,12 @@ impl Mock {
         self.0.lock()
     }
 
-    /// Has `hook` look at every request from now on.
+    /// Installs `hook` for all later requests.
     pub(crate) fn hook(&self, hook: impl FnMut(usize, Kind, u64, &Frame) -> Option<Fault> + Send + 'static) {
         self.state().hook = Some(Box::new(hook));
     }
 
-    /// A topic whose partition N lives on node N modulo the nodes.
+    /// Creates a topic whose partition N is owned by node N modulo the node count.
     pub(crate) fn topic(&self, name: &str, partitions: usize) {
         let nodes = self.0.addrs.len();
         let mut state = self.state();
@@ -291,7 +290,7 @@ impl Server {
             }
             Kind::ListQuotas => answer(frame, Ok(ListQuotasReply { quotas: self.lock().quotas.clone() })),
             Kind::Ping => answer(frame, Ok(Done {})),
-            // What nodes ask of each other, and those who look after them.
+            // Inter-node and operator requests are not implemented.
             _ => None,
         }
     }
@@ -368,7 +367,7 @@ impl Server {
         Ok(TopicReply { topic: Some(Self::info(&request.name, topic)), changed: true })
     }
 
-    /// Says who owns a partition, if that is wanted. Of one that nobody owns each node says that the next one does.
+    /// Builds a `NotOwner` error, naming the owner if redirects are enabled. For a partition without an owner, each node names the next.
     fn not_owner(&self, node: usize, owner: usize) -> Failure {
         let failure = failure(Code::NotOwner, "another core has it");
         if !self.directs.load(Ordering::Relaxed) {
@@ -490,7 +489,7 @@ impl Server {
         Ok(DeleteRecordsReply { start_offset: p.start })
     }
 
-    /// Partitions go to the members in turn; one that another member owns is given when that one no longer says so.
+    /// Assigns partitions round-robin. A partition is withheld until its previous owner stops reporting it.
     fn heartbeat(&self, request: &GroupHeartbeat) -> Result<GroupHeartbeatReply, Failure> {
         let mut state = self.lock();
         let counts: BTreeMap<String, u32> = state.topics.iter().map(|(n, t)| (n.clone(), t.partitions.len() as u32)).collect();
@@ -609,7 +608,7 @@ impl Server {
 }
 
 impl Partition {
-    /// Appends a batch, or finds it among the last of its producer.
+    /// Appends a batch unless it duplicates a recent batch of its producer. Returns the base offset and whether it was a duplicate.
     fn append(&mut self, mut bytes: BytesMut) -> Result<(u64, bool), Failure> {
         let header = check(&bytes).map_err(|e| failure(Code::BadBatch, &e.to_string()))?;
         if header.is_idempotent() {

@@ -1,4 +1,4 @@
-//! One frame of the native protocol. All integers little-endian.
+//! Framing of the native protocol. All integers are little-endian.
 //!
 //! ```text
 //!   0     4      6       8             16         20
@@ -17,22 +17,22 @@ use prost::Message;
 pub const HEAD_BYTES: usize = 20;
 /// Bytes of the `len` field.
 const LEN_BYTES: usize = 4;
-/// Memory is reserved for at most so much of a frame before its bytes are there.
+/// Maximum memory reserved for a frame's bytes before they arrive.
 const AHEAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// What kind of frame it is.
+/// Frame flags: request, reply or failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u16);
 
 impl Flags {
     /// A request.
     pub const REQUEST: Self = Self(0);
-    /// A reply that holds the answer.
+    /// A successful reply.
     pub const REPLY: Self = Self(1);
     /// A reply that holds a failure.
     pub const FAILURE: Self = Self(3);
 
-    /// Whether it answers a request.
+    /// Whether the frame is a reply.
     #[must_use]
     pub fn is_reply(self) -> bool {
         self.0 & 1 != 0
@@ -45,18 +45,18 @@ impl Flags {
     }
 }
 
-/// One frame, cut out of the stream. Nothing in it is copied.
+/// A decoded frame. Shares the receive buffer without copying.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// What it asks or answers.
+    /// The request type.
     pub kind: Kind,
     /// Request, reply or failure.
     pub flags: Flags,
-    /// The requester's number, repeated in the reply.
+    /// The correlation id, chosen by the requester and echoed in the reply.
     pub correlation: u64,
     /// The message.
     pub meta: Bytes,
-    /// Record batches; still to be stamped, so mutable.
+    /// Record batches. Mutable, so that the server can assign offsets in place.
     pub payload: BytesMut,
 }
 
@@ -67,24 +67,24 @@ impl Frame {
     }
 }
 
-/// Why a stream cannot be cut into frames. All but [`FrameError::Message`] end the connection.
+/// A frame decoding error. All variants except [`FrameError::Message`] close the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// Longer than this side accepts.
+    /// The frame exceeds the size limit.
     #[error("a frame of {claimed} bytes, at most {limit} are accepted; is the other side speaking another protocol?")]
     TooLarge {
-        /// What its head says, in bytes.
+        /// The length declared in the header, in bytes.
         claimed: u64,
-        /// What is accepted, in bytes.
+        /// The limit, in bytes.
         limit: usize,
     },
-    /// Too short for its own head, or its message longer than the frame.
+    /// The frame is shorter than its header, or its message is longer than the frame.
     #[error("a frame of {len} bytes with a message of {meta_len}: the lengths cannot be")]
     Lengths {
-        /// What its head says, in bytes.
+        /// The declared frame length, in bytes.
         len: u32,
-        /// What it says of its message, in bytes.
+        /// The declared message length, in bytes.
         meta_len: u32,
     },
     /// A kind that this version does not know.
@@ -98,7 +98,7 @@ pub enum FrameError {
     Message {
         /// The frame's kind.
         kind: Kind,
-        /// What prost said.
+        /// The error message from prost.
         what: String,
     },
 }
@@ -111,8 +111,9 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Takes the next whole frame off the front of `buf`; `None` means that more bytes are needed, and room for some
-    /// of them has been reserved. After an error the stream cannot be read on.
+    /// Removes and returns the next complete frame from `buf`.
+    ///
+    /// Returns `None` if more bytes are needed, after reserving space for some of them. The stream is unusable after an error.
     pub fn decode(&self, buf: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let Some(mut head) = buf.get(..LEN_BYTES) else { return Ok(None) };
         let len = head.get_u32_le();
@@ -144,7 +145,7 @@ impl Decoder {
     }
 }
 
-/// The head and the message of a frame; `payload_len` bytes of payload are to follow it.
+/// Encodes a frame's header and message. The caller must send `payload_len` bytes of payload after them.
 pub fn encode(kind: Kind, flags: Flags, correlation: u64, meta: &impl Message, payload_len: usize) -> Bytes {
     let meta_len = meta.encoded_len();
     let mut out = BytesMut::with_capacity(HEAD_BYTES + meta_len);
@@ -152,7 +153,7 @@ pub fn encode(kind: Kind, flags: Flags, correlation: u64, meta: &impl Message, p
     out.freeze()
 }
 
-/// [`encode`], appended to `out`: many small frames in one piece.
+/// Like [`encode`], but appends to `out`, so that many small frames share one buffer.
 pub fn encode_into(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u64, meta: &impl Message, payload_len: usize) {
     let meta_len = meta.encoded_len();
     let len = HEAD_BYTES - LEN_BYTES + meta_len + payload_len;
@@ -165,7 +166,7 @@ pub fn encode_into(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u6
     meta.encode_raw(out);
 }
 
-/// [`encode_into`] of a message that is encoded already, as it came from elsewhere.
+/// Like [`encode_into`], for a message that is already encoded, such as a forwarded one.
 pub fn encode_as_is(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u64, meta: &[u8]) {
     out.reserve(HEAD_BYTES + meta.len());
     out.put_u32_le(u32::try_from(HEAD_BYTES - LEN_BYTES + meta.len()).expect("it came in a frame, whose length is bounded"));

@@ -1,9 +1,8 @@
 //! The native protocol: frames and messages.
 //!
-//! The client and the server know each other through this room only. [`frame`] cuts a byte stream into frames and
-//! draws their bytes, [`messages`] lists what they say.
+//! This crate is the only interface between the client and the server. [`frame`] defines the frame layout and its codec, and [`messages`] defines the requests and replies.
 
-/// The version of the protocol that this build speaks.
+/// The protocol version that this build implements.
 pub const VERSION: u32 = 1;
 
 pub mod frame;

@@ -1,15 +1,16 @@
-//! Every message of the native protocol. Requests and replies are prost messages; record batches travel beside
-//! them in the frame's payload (see [`crate::frame`]), named by lengths in the message, and are not copied into it.
+//! The messages of the native protocol.
 //!
-//! Fields are only ever added, with new tags; a field that is absent means its default, as proto3 has it.
+//! Requests and replies are prost messages. Record batches are not copied into them: they follow in the frame's payload (see [`crate::frame`]), and the message gives their lengths.
+//!
+//! Fields are only ever added, with new tags. An absent field has its default value, as in proto3.
 
 use prost::Message;
 
-/// What a request asks. The number goes into the frame's header.
+/// The request type, encoded in the frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Kind {
-    /// Not a request: refused.
+    /// Invalid; always rejected.
     Unknown = 0,
     /// First frame of a connection: [`Hello`] → [`Welcome`].
     Hello = 1,
@@ -49,7 +50,7 @@ pub enum Kind {
     ListQuotas = 18,
     /// [`Ping`] → [`Pong`].
     Ping = 19,
-    /// [`JoinCluster`] → [`JoinReply`]. From a node to the cluster that it is, or is to be, a part of.
+    /// [`JoinCluster`] → [`JoinReply`]. Sent by a node to the cluster that it belongs to or wants to join.
     Join = 20,
     /// [`DescribeCluster`] → [`DescribeClusterReply`].
     DescribeCluster = 21,
@@ -57,15 +58,15 @@ pub enum Kind {
     Moved = 22,
     /// [`AlterNode`] → [`Done`].
     AlterNode = 23,
-    /// [`NodeReport`] → [`NodeReportReply`]. Answered by the node that it is sent to.
+    /// [`NodeReport`] → [`NodeReportReply`]. Handled by the receiving node, never forwarded.
     NodeReport = 24,
-    /// [`Leads`] → [`Done`]. From a node to others: of which groups it is the leader.
+    /// [`Leads`] → [`Done`]. Announces to other nodes which groups the sender leads.
     Leads = 25,
     /// [`Rebalance`] → [`RebalanceReply`].
     Rebalance = 26,
-    /// [`Starts`] → [`Starts`]. From the leader of groups to a node with replicas of them: where their logs begin, and where they begin there.
+    /// [`Starts`] → [`Starts`]. Sends a leader's log start offsets to a node with replicas of those groups, which returns its own.
     Starts = 27,
-    /// [`JoinTransaction`] → [`JoinTransactionReply`]. From the leader of a partition, or the coordinator of a group, to that of a transaction.
+    /// [`JoinTransaction`] → [`JoinTransactionReply`]. From a partition leader or group coordinator to the transaction coordinator.
     JoinTransaction = 28,
     /// [`EndTransaction`] → [`EndTransactionReply`]. From the coordinator of a transaction to leaders of partitions and coordinators of groups.
     EndTransaction = 29,
@@ -77,21 +78,21 @@ pub enum Kind {
     AlterAcls = 32,
     /// [`DisownTransaction`] → [`DisownTransactionReply`]. From the leader of a partition to all coordinators of transactions.
     DisownTransaction = 33,
-    /// [`Leads`] → [`Leads`]. From a node to others: who leads these groups, as far as that is known there.
+    /// [`Leads`] → [`Leads`]. Requests another node's view of the leaders of these groups.
     WhoLeads = 34,
-    /// [`Login`] → [`LoginReply`], twice: who the client is, before it asks for anything else.
+    /// [`Login`] → [`LoginReply`], twice. Authenticates the client before any other request.
     Login = 35,
 }
 
 impl Kind {
-    /// Whether clients ask for it; else only nodes, and those who look after them.
+    /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
     pub fn is_for_clients(self) -> bool {
         let later = matches!(self, Self::AlterUser | Self::ListUsers | Self::AlterAcls | Self::Login);
         later || !matches!(self, Self::Unknown | Self::Hello | Self::Ping) && (self as i32) < Self::Join as i32
     }
 
-    /// Whether only nodes ask for it, each other.
+    /// Whether this request is only sent between nodes.
     #[must_use]
     pub fn is_for_nodes(self) -> bool {
         matches!(
@@ -108,25 +109,25 @@ impl Kind {
     }
 }
 
-/// What went wrong, for programs. People read [`Failure::message`] and [`Failure::advice`].
+/// A machine-readable error code. [`Failure::message`] and [`Failure::advice`] hold the human-readable text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Code {
-    /// Nothing went wrong.
+    /// No error.
     Ok = 0,
-    /// Our own fault; logged at the server.
+    /// An internal server error; details are in the server's log.
     Internal = 1,
-    /// The request makes no sense as it is; repeating it will not help.
+    /// The request is malformed. Retrying will not help.
     BadRequest = 2,
-    /// A batch is damaged or breaks the format.
+    /// A batch is corrupt or malformed.
     BadBatch = 3,
     /// A batch or frame is over the limit.
     TooLarge = 4,
     /// No such topic or partition.
     UnknownTopic = 5,
-    /// A topic of the name exists.
+    /// A topic with this name already exists.
     TopicExists = 6,
-    /// This core does not own the partition; the reply names who does. Fetch metadata and retry.
+    /// This core does not own the partition; the reply names the owner. Refresh metadata and retry.
     NotOwner = 7,
     /// The offset is below the start or above the end of the log.
     OffsetOutOfRange = 8,
@@ -144,43 +145,43 @@ pub enum Code {
     UnknownGroup = 14,
     /// The group still has members.
     GroupNotEmpty = 15,
-    /// The server has no room now; nothing took effect. Retry after `retry_after_ms`.
+    /// The server is at capacity; nothing took effect. Retry after `retry_after_ms`.
     Overloaded = 16,
     /// The disk is full; nothing took effect.
     DiskFull = 17,
     /// The server is starting or stopping; nothing took effect.
     Unavailable = 18,
-    /// The server stopped while the request was under way; whether it took effect is not known.
+    /// The server stopped while handling the request; the outcome is unknown.
     MaybeDone = 19,
-    /// Stored bytes are damaged; the message names file and byte.
+    /// Stored data is corrupt; the message names the file and byte offset.
     Corrupt = 20,
-    /// The client speaks a version that this server does not.
+    /// The server does not support the client's protocol version.
     UnsupportedVersion = 21,
     /// The name or setting is not allowed.
     InvalidArgument = 22,
-    /// What the request goes by is not so any more; nothing took effect. Look again, and ask anew.
+    /// The request is based on stale metadata; nothing took effect. Refresh metadata and retry.
     Outdated = 23,
-    /// The epoch of the leader by which the client asks is over: fetch metadata and ask again.
+    /// The request's leader epoch is older than the server's. Refresh metadata and retry.
     LeaderFenced = 24,
-    /// The epoch of the leader by which the client asks is not known here yet: ask again.
+    /// The request's leader epoch is newer than the server's. Retry.
     LeaderUnknown = 25,
-    /// Whoever asks may not do that.
+    /// The client is not authorized for the operation.
     Forbidden = 26,
-    /// Whoever asks has not shown who it is, or is not taken for it.
+    /// The client has not authenticated, or authentication failed.
     Unauthenticated = 27,
-    /// The topic's `min.insync.replicas` asks for more replicas than the partition has.
+    /// The partition has fewer replicas than the topic's `min.insync.replicas` requires.
     NotEnoughReplicas = 28,
-    /// The checksum of a batch is wrong: it was damaged on its way, and may be sent again.
+    /// A batch's checksum does not match. It was corrupted in transit and may be resent.
     DamagedBatch = 29,
     /// Records of a batch have timestamps that the topic does not accept.
     BadTimestamp = 30,
 }
 
-/// Which argument of a request is not allowed, with [`Code::InvalidArgument`].
+/// The argument that caused a [`Code::InvalidArgument`] error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Argument {
-    /// Another one; the message names it.
+    /// Another argument, named in the message.
     Other = 0,
     /// The name of a topic, or a topic that only the system may change.
     Topic = 1,
@@ -192,38 +193,38 @@ pub enum Argument {
     Replication = 4,
     /// The nodes that replicas are assigned to.
     Placement = 5,
-    /// None of them: the cluster would hold more than it may.
+    /// No single argument: the request would exceed a cluster-wide limit.
     Limit = 6,
 }
 
-/// Why a request, or a part of it, failed.
+/// The error of a request or of one of its parts.
 #[derive(Clone, PartialEq, Message)]
 pub struct Failure {
-    /// For programs.
+    /// The machine-readable error code.
     #[prost(enumeration = "Code", tag = "1")]
     pub code: i32,
-    /// What happened, for people.
+    /// A human-readable description.
     #[prost(string, tag = "2")]
     pub message: String,
-    /// What to do about it.
+    /// Advice on how to recover.
     #[prost(string, tag = "3")]
     pub advice: String,
-    /// Retry no sooner than this many milliseconds; 0 where retrying is pointless or free.
+    /// Minimum delay before a retry, in milliseconds; 0 if retrying is useless or needs no delay.
     #[prost(uint32, tag = "4")]
     pub retry_after_ms: u32,
-    /// With [`Code::NotOwner`]: the node that answers for it, 0 if that is not known.
+    /// With [`Code::NotOwner`]: the owner's node id, or 0 if unknown.
     #[prost(uint64, tag = "5")]
     pub node_id: u64,
-    /// With [`Code::NotOwner`]: the host to connect to for it, empty if that is not known.
+    /// With [`Code::NotOwner`]: the owner's host, or empty if unknown.
     #[prost(string, tag = "6")]
     pub host: String,
-    /// And the port of the core that owns it there.
+    /// With `Code::NotOwner`: the port of the owning core.
     #[prost(uint32, tag = "7")]
     pub port: u32,
-    /// With [`Code::InvalidArgument`]: which one.
+    /// With [`Code::InvalidArgument`]: the invalid argument.
     #[prost(enumeration = "Argument", tag = "8")]
     pub argument: i32,
-    /// With [`Code::BadBatch`] and [`Code::BadTimestamp`]: the first records for which a batch was refused, if it was for some of them.
+    /// With [`Code::BadBatch`] and [`Code::BadTimestamp`]: the first invalid records, if individual records caused the rejection.
     #[prost(message, repeated, tag = "9")]
     pub bad_records: Vec<BadRecord>,
 }
@@ -231,16 +232,16 @@ pub struct Failure {
 /// A record that its topic does not accept.
 #[derive(Clone, PartialEq, Message)]
 pub struct BadRecord {
-    /// Its number in the batch.
+    /// The record's index in the batch.
     #[prost(uint32, tag = "1")]
     pub index: u32,
-    /// Why, for people.
+    /// A human-readable reason.
     #[prost(string, tag = "2")]
     pub message: String,
 }
 
 impl Failure {
-    /// What happened, and what to do about it.
+    /// Creates a failure with a message and recovery advice.
     pub fn new(code: Code, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             code: code as i32,
@@ -255,14 +256,14 @@ impl Failure {
         }
     }
 
-    /// The same, with the argument that is not allowed.
+    /// Sets the invalid argument.
     #[must_use]
     pub fn about(mut self, argument: Argument) -> Self {
         self.argument = argument as i32;
         self
     }
 
-    /// The same, worth a retry no sooner than in `ms` milliseconds.
+    /// Sets the minimum retry delay, in milliseconds.
     #[must_use]
     pub fn retry_after(mut self, ms: u32) -> Self {
         self.retry_after_ms = ms;
@@ -277,10 +278,10 @@ pub struct Done {}
 /// First request of a connection.
 #[derive(Clone, PartialEq, Message)]
 pub struct Hello {
-    /// Lowest protocol version that the client speaks.
+    /// Lowest protocol version that the client supports.
     #[prost(uint32, tag = "1")]
     pub version_min: u32,
-    /// Highest.
+    /// Highest protocol version that the client supports.
     #[prost(uint32, tag = "2")]
     pub version_max: u32,
     /// Names the application, for quotas, metrics and logs.
@@ -289,46 +290,46 @@ pub struct Hello {
     /// The client software and its version.
     #[prost(string, tag = "4")]
     pub software: String,
-    /// The node of the cluster that speaks, 0 for a client: what it asks for is not passed on to others.
+    /// The sender's node id, or 0 for a client. Requests from nodes are not forwarded.
     #[prost(uint64, tag = "5")]
     pub from_node: u64,
 }
 
-/// Answer to [`Hello`].
+/// Response to [`Hello`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Welcome {
-    /// The version both will speak.
+    /// The negotiated protocol version.
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// The server software and its version.
     #[prost(string, tag = "2")]
     pub software: String,
-    /// The cluster, as text.
+    /// The cluster id, as text.
     #[prost(string, tag = "3")]
     pub cluster_id: String,
-    /// The node that answers.
+    /// The responding node.
     #[prost(uint64, tag = "4")]
     pub node_id: u64,
-    /// The core that this connection ended up on.
+    /// The core that serves this connection.
     #[prost(uint32, tag = "5")]
     pub core: u32,
-    /// The largest frame it accepts, in bytes.
+    /// The largest frame that the server accepts, in bytes.
     #[prost(uint32, tag = "6")]
     pub frame_bytes_max: u32,
 }
 
-/// One message of a client that shows who it is, by SCRAM (RFC 5802).
+/// One client message of a SCRAM authentication exchange (RFC 5802).
 #[derive(Clone, PartialEq, Message)]
 pub struct Login {
     /// With the first message: `SCRAM-SHA-256` or `SCRAM-SHA-512`.
     #[prost(string, tag = "1")]
     pub mechanism: String,
-    /// The message, as SCRAM has it.
+    /// The SCRAM message.
     #[prost(bytes = "bytes", tag = "2")]
     pub message: bytes::Bytes,
 }
 
-/// Answer to [`Login`].
+/// Response to [`Login`].
 #[derive(Clone, PartialEq, Message)]
 pub struct LoginReply {
     /// The server's message.
@@ -336,21 +337,21 @@ pub struct LoginReply {
     pub message: bytes::Bytes,
 }
 
-/// Asks where topics live.
+/// Requests topic metadata and partition owners.
 #[derive(Clone, PartialEq, Message)]
 pub struct Metadata {
-    /// The topics asked for; none means all that are not internal.
+    /// The requested topics. Empty means all non-internal topics.
     #[prost(string, repeated, tag = "1")]
     pub topics: Vec<String>,
-    /// Internal topics too.
+    /// Whether to include internal topics.
     #[prost(bool, tag = "2")]
     pub internal: bool,
-    /// Where the client stands, for [`PartitionInfo::near`]; empty for nowhere in particular.
+    /// The client's rack, for [`PartitionInfo::rack_replica`]; empty if none.
     #[prost(string, tag = "3")]
     pub rack: String,
 }
 
-/// Where a core listens.
+/// The address of a core.
 #[derive(Clone, PartialEq, Message)]
 pub struct Endpoint {
     /// Node.
@@ -367,31 +368,31 @@ pub struct Endpoint {
     pub port: u32,
 }
 
-/// One partition, as metadata has it.
+/// Metadata of one partition.
 #[derive(Clone, PartialEq, Message)]
 pub struct PartitionInfo {
     /// Number within the topic, from 0.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// The Raft group behind it.
+    /// The partition's Raft group.
     #[prost(uint64, tag = "2")]
     pub group: u64,
-    /// Who owns (leads) it: an index into [`MetadataReply::endpoints`].
+    /// The owner (leader), as an index into [`MetadataReply::endpoints`].
     #[prost(uint32, tag = "3")]
     pub endpoint: u32,
-    /// First offset still there.
+    /// The log start offset.
     #[prost(uint64, tag = "4")]
     pub start_offset: u64,
-    /// Offset after the last committed record. Filled by describe, not by plain metadata, when asked of its owner.
+    /// Offset after the last committed record. Set only when the owner handles a describe request, not for plain metadata.
     #[prost(uint64, tag = "5")]
     pub end_offset: u64,
     /// Bytes on disk.
     #[prost(uint64, tag = "6")]
     pub bytes: u64,
-    /// Its replicas; none for one that is alone.
+    /// The partition's replicas; empty if it is unreplicated.
     #[prost(message, repeated, tag = "7")]
     pub replicas: Vec<ReplicaInfo>,
-    /// A replica in the rack of the client, where its leader is not: an index into [`MetadataReply::endpoints`].
+    /// A replica in the client's rack if the leader is in another, as an index into [`MetadataReply::endpoints`].
     #[prost(uint32, optional, tag = "8")]
     pub near: Option<u32>,
 }
@@ -402,7 +403,7 @@ pub struct Setting {
     /// Kafka's name for it, such as `retention.ms`.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The value; empty in a request means back to the default.
+    /// The value. In a request, an empty value restores the default.
     #[prost(string, tag = "2")]
     pub value: String,
     /// Whether it is the default. Ignored in requests.
@@ -410,42 +411,42 @@ pub struct Setting {
     pub is_default: bool,
 }
 
-/// One topic, as metadata has it.
+/// Metadata of one topic.
 #[derive(Clone, PartialEq, Message)]
 pub struct TopicInfo {
     /// Name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Changes whenever a topic of this name is created anew.
+    /// The topic id. Changes when a topic with this name is recreated.
     #[prost(uint64, tag = "2")]
     pub topic_id: u64,
     /// Partitions by number.
     #[prost(message, repeated, tag = "3")]
     pub partitions: Vec<PartitionInfo>,
-    /// All settings in force.
+    /// All effective settings.
     #[prost(message, repeated, tag = "4")]
     pub settings: Vec<Setting>,
-    /// Kept by the system itself.
+    /// Whether the topic is managed by the system.
     #[prost(bool, tag = "5")]
     pub internal: bool,
-    /// Set where a topic that was asked for by name could not be described; then only `name` is filled too.
+    /// Set if a topic requested by name could not be described. The only other field set is then `name`.
     #[prost(message, optional, tag = "6")]
     pub failure: Option<Failure>,
 }
 
-/// Answer to [`Metadata`].
+/// Response to [`Metadata`].
 #[derive(Clone, PartialEq, Message)]
 pub struct MetadataReply {
     /// Every core of every node.
     #[prost(message, repeated, tag = "1")]
     pub endpoints: Vec<Endpoint>,
-    /// The topics asked for.
+    /// The requested topics.
     #[prost(message, repeated, tag = "2")]
     pub topics: Vec<TopicInfo>,
-    /// Grows with every change of placement.
+    /// The catalog epoch. Increases with every placement change.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// The cluster, as text.
+    /// The cluster id, as text.
     #[prost(string, tag = "4")]
     pub cluster_id: String,
 }
@@ -453,7 +454,7 @@ pub struct MetadataReply {
 /// Creates a topic.
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateTopic {
-    /// 1 to 249 of `a-zA-Z0-9._-`, not `.` or `..`, as Kafka has it.
+    /// The name: 1 to 249 characters of `a-zA-Z0-9._-`, and not `.` or `..`, as in Kafka.
     #[prost(string, tag = "1")]
     pub name: String,
     /// Partitions; 0 means the server's default.
@@ -462,23 +463,24 @@ pub struct CreateTopic {
     /// Settings that differ from the defaults.
     #[prost(message, repeated, tag = "3")]
     pub settings: Vec<Setting>,
-    /// An existing topic is fine and returned as it is.
+    /// Whether to return an existing topic unchanged instead of failing.
     #[prost(bool, tag = "4")]
     pub if_not_exists: bool,
-    /// Only checks.
+    /// Whether to only validate the request.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
     /// Replicas of each partition; 0 means the server's default: three, or as many as there are nodes.
     #[prost(uint32, tag = "6")]
     pub replication: u32,
-    /// The [`MetadataReply::epoch`] by which the client asks: refused as [`Code::Outdated`] if a topic was deleted since, so that a request that is late on
-    /// its way does not bring back what was deleted meanwhile. 0 does not care.
+    /// The [`MetadataReply::epoch`] that the request is based on; 0 disables the check.
+    ///
+    /// The request fails with [`Code::Outdated`] if a topic was deleted since, so that a delayed request cannot recreate a deleted topic.
     #[prost(uint64, tag = "7")]
     pub as_of: u64,
-    /// A number that nobody else takes: whoever repeats a request, not knowing what came of it, is given the topic that it has made. 0 is none.
+    /// A unique idempotency token, or 0 for none. A retry with the same token returns the topic that the earlier attempt created.
     #[prost(uint64, tag = "8")]
     pub attempt: u64,
-    /// The nodes of each partition's replicas, for all partitions or none. With them, `partitions` and `replication` are 0.
+    /// Explicit replica placements, for all partitions or none. If set, `partitions` and `replication` are 0.
     #[prost(message, repeated, tag = "9")]
     pub placements: Vec<Placement>,
 }
@@ -492,35 +494,35 @@ pub struct AlterTopic {
     /// Settings to change.
     #[prost(message, repeated, tag = "2")]
     pub settings: Vec<Setting>,
-    /// Grows the topic to this many partitions; 0 leaves it.
+    /// The new, larger partition count; 0 leaves it unchanged.
     #[prost(uint32, tag = "3")]
     pub partitions: u32,
-    /// Replicas of each partition; 0 leaves them.
+    /// The new replication factor; 0 leaves it unchanged.
     #[prost(uint32, tag = "4")]
     pub replication: u32,
-    /// Partitions whose replicas are to be on certain nodes; of those that are added, all or none.
+    /// Explicit replica placements. Must cover all or none of the added partitions.
     #[prost(message, repeated, tag = "5")]
     pub placements: Vec<Placement>,
 }
 
-/// Where the replicas of a partition are to be.
+/// The desired nodes of a partition's replicas.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Placement {
     /// The partition.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// Nodes, each once; the first one should lead. Without any, replicas stay where they are now, whatever was wanted before.
+    /// Distinct node ids, the preferred leader first. An empty list cancels any reassignment and keeps the current replicas.
     #[prost(uint64, repeated, tag = "2")]
     pub nodes: Vec<u64>,
 }
 
-/// Answer to [`CreateTopic`] and [`AlterTopic`].
+/// Response to [`CreateTopic`] and [`AlterTopic`].
 #[derive(Clone, PartialEq, Message)]
 pub struct TopicReply {
     /// The topic as it is now.
     #[prost(message, optional, tag = "1")]
     pub topic: Option<TopicInfo>,
-    /// False if it was there before (`if_not_exists`).
+    /// False if the topic already existed (`if_not_exists`).
     #[prost(bool, tag = "2")]
     pub changed: bool,
 }
@@ -531,16 +533,17 @@ pub struct DeleteTopic {
     /// Name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// A missing topic is fine.
+    /// Whether to succeed if the topic does not exist.
     #[prost(bool, tag = "2")]
     pub if_exists: bool,
-    /// The id of the topic that is meant, 0 for none that is known: refused as [`Code::Outdated`] if the name has another one, so that a request that is late on its
-    /// way does not delete what was created meanwhile. Without it, whichever has the name.
+    /// The expected topic id, or 0 if the client knows no such topic. If absent, the id is not checked.
+    ///
+    /// The request fails with [`Code::Outdated`] on a mismatch, so that a delayed request cannot delete a newly created topic.
     #[prost(uint64, optional, tag = "3")]
     pub topic_id: Option<u64>,
 }
 
-/// How many disks must have synced before the answer.
+/// The durability required before a produce request is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Acks {
@@ -548,7 +551,7 @@ pub enum Acks {
     All = 0,
     /// The leader has the bytes in memory, nothing is synced: a crash of the node loses them.
     Leader = 1,
-    /// No answer at all.
+    /// The server sends no response.
     None = 2,
 }
 
@@ -558,12 +561,12 @@ pub struct Produce {
     /// One per batch.
     #[prost(message, repeated, tag = "1")]
     pub batches: Vec<ProduceBatch>,
-    /// When to answer.
+    /// The acknowledgement level.
     #[prost(enumeration = "Acks", tag = "2")]
     pub acks: i32,
 }
 
-/// Where one batch goes.
+/// The destination and length of one produced batch.
 #[derive(Clone, PartialEq, Message)]
 pub struct ProduceBatch {
     /// Topic.
@@ -577,7 +580,7 @@ pub struct ProduceBatch {
     pub len: u32,
 }
 
-/// Answer to [`Produce`], one result per batch in the same order.
+/// Response to [`Produce`], one result per batch in the same order.
 #[derive(Clone, PartialEq, Message)]
 pub struct ProduceReply {
     /// Results.
@@ -588,22 +591,22 @@ pub struct ProduceReply {
     pub throttle_ms: u32,
 }
 
-/// What became of one batch.
+/// Result of producing one batch.
 #[derive(Clone, PartialEq, Message)]
 pub struct ProduceResult {
     /// Offset of its first record.
     #[prost(uint64, tag = "1")]
     pub base_offset: u64,
-    /// It had been appended before, by an earlier try with the same producer id and sequence.
+    /// Whether an earlier attempt with the same producer id and sequence had already appended the batch.
     #[prost(bool, tag = "2")]
     pub duplicate: bool,
-    /// The server's time where the topic stamps on append, else -1.
+    /// The log append time if the topic uses it, otherwise -1.
     #[prost(sint64, tag = "3")]
     pub append_time_ms: i64,
-    /// Set if it failed.
+    /// The error, if any.
     #[prost(message, optional, tag = "4")]
     pub failure: Option<Failure>,
-    /// Where the partition began when it was appended.
+    /// The log start offset at the time of the append.
     #[prost(uint64, tag = "5")]
     pub start_offset: u64,
 }
@@ -611,33 +614,33 @@ pub struct ProduceResult {
 /// Reads records, waiting for some if there are none.
 #[derive(Clone, PartialEq, Message)]
 pub struct Fetch {
-    /// What to read.
+    /// The partitions to read.
     #[prost(message, repeated, tag = "1")]
     pub partitions: Vec<FetchPartition>,
-    /// Answer once this many bytes are there (at least 1)...
+    /// The server responds once this many bytes are available (at least 1).
     #[prost(uint32, tag = "2")]
     pub bytes_min: u32,
-    /// ...with at most about this many in all; one whole batch is always returned.
+    /// Approximate limit on the total response size. At least one whole batch is always returned.
     #[prost(uint32, tag = "3")]
     pub bytes_max: u32,
-    /// ...or after this many milliseconds with what there is.
+    /// Maximum wait in milliseconds, after which the server returns the available data.
     #[prost(uint32, tag = "4")]
     pub wait_ms_max: u32,
-    /// At most about this many records in all (whole batches); 0 for no such limit.
+    /// Approximate limit on the total record count, in whole batches; 0 for no limit.
     #[prost(uint32, tag = "5")]
     pub records_max: u32,
-    /// This read is of history, at full speed: it may be given less of the core than others.
+    /// Marks a full-speed read of history, which may be scheduled at lower priority.
     #[prost(bool, tag = "6")]
     pub replay: bool,
-    /// Any replica may answer, with what it knows to be committed; else only leaders do.
+    /// Whether a follower may respond, with the records it knows to be committed. Otherwise only leaders do.
     #[prost(bool, tag = "7")]
     pub any_replica: bool,
-    /// Nothing is read behind the first transaction that is open, and it is said which ones were given up.
+    /// Read-committed isolation: stops at the last stable offset and lists aborted transactions.
     #[prost(bool, tag = "8")]
     pub committed: bool,
 }
 
-/// Where to read from.
+/// One partition of a fetch request.
 #[derive(Clone, PartialEq, Message)]
 pub struct FetchPartition {
     /// Topic.
@@ -652,18 +655,18 @@ pub struct FetchPartition {
     /// At most about this many bytes from this partition.
     #[prost(uint32, tag = "4")]
     pub bytes_max: u32,
-    /// The epoch of the leader by which the client asks: refused if another one has begun. One that does not say it asks by any.
+    /// The client's current leader epoch. The request fails if it does not match; if absent, it is not checked.
     #[prost(sint32, optional, tag = "5")]
     pub leader_epoch: Option<i32>,
-    /// The epoch of the record before `offset`, as the client has it: if it is another one here, nothing is read.
+    /// The leader epoch of the client's record before `offset`. If the server's log differs, no records are returned.
     #[prost(sint32, optional, tag = "6")]
     pub last_epoch: Option<i32>,
 }
 
-/// Answer to [`Fetch`]. The batches follow in the payload, partition after partition in this order.
+/// Response to [`Fetch`]. The batches follow in the payload, partition after partition in this order.
 #[derive(Clone, PartialEq, Message)]
 pub struct FetchReply {
-    /// One per partition asked for, in the same order.
+    /// One result per requested partition, in request order.
     #[prost(message, repeated, tag = "1")]
     pub partitions: Vec<FetchedPartition>,
     /// The client's quota was exceeded: send nothing for this long.
@@ -671,36 +674,36 @@ pub struct FetchReply {
     pub throttle_ms: u32,
 }
 
-/// What one partition had.
+/// The fetch result of one partition.
 #[derive(Clone, PartialEq, Message)]
 pub struct FetchedPartition {
     /// Bytes of whole batches in the payload.
     #[prost(uint32, tag = "1")]
     pub len: u32,
-    /// Offset to ask for next: after the last batch returned, or past a hole left by compaction.
+    /// The next offset to fetch: after the last returned batch, or past a gap left by compaction.
     #[prost(uint64, tag = "2")]
     pub next_offset: u64,
-    /// First offset still there.
+    /// The log start offset.
     #[prost(uint64, tag = "3")]
     pub start_offset: u64,
     /// Offset after the last committed record.
     #[prost(uint64, tag = "4")]
     pub end_offset: u64,
-    /// Set if it failed.
+    /// The error, if any.
     #[prost(message, optional, tag = "5")]
     pub failure: Option<Failure>,
-    /// Up to where no record is of a transaction that is open.
+    /// The last stable offset: no earlier record belongs to an open transaction.
     #[prost(uint64, tag = "6")]
     pub stable_offset: u64,
-    /// Transactions that were given up and have records in the batches, if committed records were asked for.
+    /// With read-committed isolation, the aborted transactions that have records in the returned batches.
     #[prost(message, repeated, tag = "7")]
     pub aborted: Vec<AbortedTransaction>,
-    /// Set if what the client has read last is not what is here: up to where it may be.
+    /// Set if the client's log diverges from the server's: the epoch and offset up to which they may agree.
     #[prost(message, optional, tag = "8")]
     pub diverging: Option<EpochEnd>,
 }
 
-/// Where the epoch of a leader ends.
+/// The end offset of a leader epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct EpochEnd {
     /// The epoch.
@@ -711,21 +714,21 @@ pub struct EpochEnd {
     pub end_offset: u64,
 }
 
-/// A transaction that was given up: its records are those of the producer from the offset on, up to its marker.
+/// An aborted transaction. It covers the producer's records from `first_offset` up to the abort marker.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct AbortedTransaction {
-    /// Whose it was.
+    /// The producer id.
     #[prost(uint64, tag = "1")]
     pub producer_id: u64,
-    /// Its first record.
+    /// Offset of the transaction's first record.
     #[prost(uint64, tag = "2")]
     pub first_offset: u64,
 }
 
-/// Asks for offsets by time.
+/// Looks up offsets by timestamp.
 #[derive(Clone, PartialEq, Message)]
 pub struct ListOffsets {
-    /// What to look up.
+    /// The lookups.
     #[prost(message, repeated, tag = "1")]
     pub partitions: Vec<ListOffset>,
 }
@@ -743,15 +746,15 @@ pub struct ListOffset {
     /// largest timestamp, as in Kafka (KIP-734).
     #[prost(sint64, tag = "3")]
     pub time_ms: i64,
-    /// As for readers of committed records: the log ends before the first transaction that is open.
+    /// Read-committed isolation: the log ends at the last stable offset.
     #[prost(bool, tag = "4")]
     pub committed: bool,
-    /// The epoch of the leader by which the client asks: refused if another one has begun. One that does not say it asks by any.
+    /// The client's current leader epoch. The request fails if it does not match; if absent, it is not checked.
     #[prost(sint32, optional, tag = "5")]
     pub leader_epoch: Option<i32>,
 }
 
-/// Answer to [`ListOffsets`], in the same order.
+/// Response to [`ListOffsets`], in the same order.
 #[derive(Clone, PartialEq, Message)]
 pub struct ListOffsetsReply {
     /// One per look-up.
@@ -759,19 +762,19 @@ pub struct ListOffsetsReply {
     pub results: Vec<ListedOffset>,
 }
 
-/// What one look-up found.
+/// Result of one offset lookup.
 #[derive(Clone, PartialEq, Message)]
 pub struct ListedOffset {
-    /// The offset; the end where no record is that young.
+    /// The offset found, or the end offset if no record has such a late timestamp.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// The timestamp of the record there, -1 where there is none.
     #[prost(sint64, tag = "2")]
     pub time_ms: i64,
-    /// Set if it failed.
+    /// The error, if any.
     #[prost(message, optional, tag = "3")]
     pub failure: Option<Failure>,
-    /// The epoch of the leader that has written the record there; at the end, of the one that leads.
+    /// The leader epoch of the record at that offset, or the current epoch at the end of the log.
     #[prost(sint32, optional, tag = "4")]
     pub leader_epoch: Option<i32>,
 }
@@ -785,27 +788,27 @@ pub struct DeleteRecords {
     /// Partition.
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// Records below this offset go; at most the end.
+    /// Records below this offset are deleted. Must not exceed the end offset.
     #[prost(uint64, tag = "3")]
     pub before: u64,
 }
 
-/// Answer to [`DeleteRecords`].
+/// Response to [`DeleteRecords`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct DeleteRecordsReply {
-    /// First offset still there.
+    /// The log start offset.
     #[prost(uint64, tag = "1")]
     pub start_offset: u64,
 }
 
-/// Asks for a producer id, for idempotence. Sent to any core.
+/// Requests a producer id, for idempotence. Sent to any core.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct InitProducer {}
 
-/// Answer to [`InitProducer`].
+/// Response to [`InitProducer`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct InitProducerReply {
-    /// Never given to anyone else.
+    /// The producer id. Never reused.
     #[prost(uint64, tag = "1")]
     pub producer_id: u64,
     /// Its first epoch.
@@ -824,39 +827,39 @@ pub struct TopicPartitions {
     pub partitions: Vec<u32>,
 }
 
-/// A member's sign of life (after KIP-848): it tells what it owns, and learns what it should own.
+/// A group member's heartbeat (modelled on KIP-848). Reports the owned partitions; the response carries the assignment.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupHeartbeat {
     /// Consumer group.
     #[prost(string, tag = "1")]
     pub group: String,
-    /// Chosen by the member and kept for its life: a random id.
+    /// A random id that the member chooses and keeps for its lifetime.
     #[prost(string, tag = "2")]
     pub member_id: String,
     /// 0 to join, the last epoch received to stay, -1 to leave.
     #[prost(sint64, tag = "3")]
     pub member_epoch: i64,
-    /// Topics it wants. Sent with every heartbeat.
+    /// The subscribed topics. Sent with every heartbeat.
     #[prost(string, repeated, tag = "4")]
     pub topics: Vec<String>,
-    /// Partitions that it owns now: what it may still be reading.
+    /// The partitions that the member owns and may still be reading.
     #[prost(message, repeated, tag = "5")]
     pub owned: Vec<TopicPartitions>,
-    /// It is taken for dead after this long without a heartbeat, in ms; 0 means 45,000.
+    /// Time without a heartbeat after which the member is removed, in ms; 0 means 45,000.
     #[prost(uint32, tag = "6")]
     pub session_timeout_ms: u32,
-    /// The application, for people.
+    /// The client id, for display.
     #[prost(string, tag = "7")]
     pub client_id: String,
 }
 
-/// Answer to [`GroupHeartbeat`].
+/// Response to [`GroupHeartbeat`].
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupHeartbeatReply {
     /// To be sent with the next heartbeat and with commits.
     #[prost(sint64, tag = "1")]
     pub member_epoch: i64,
-    /// What it should own. It gives up the rest, commits, and says so in its next heartbeat, at once.
+    /// The member's assignment. The member revokes and commits all other partitions, then sends the next heartbeat immediately.
     #[prost(message, repeated, tag = "2")]
     pub assigned: Vec<TopicPartitions>,
     /// Send the next heartbeat within this time, in ms.
@@ -864,7 +867,7 @@ pub struct GroupHeartbeatReply {
     pub heartbeat_ms: u32,
 }
 
-/// A position to commit.
+/// A consumer group's offset in one partition.
 #[derive(Clone, PartialEq, Message)]
 pub struct Position {
     /// Topic.
@@ -879,78 +882,77 @@ pub struct Position {
     /// Free text, at most 4,096 bytes.
     #[prost(string, tag = "4")]
     pub metadata: String,
-    /// The epoch of the leader that has written the record before, if that is known.
+    /// The leader epoch of the preceding record, if known.
     #[prost(sint32, optional, tag = "5")]
     pub leader_epoch: Option<i32>,
 }
 
-/// Commits positions of a group.
+/// Commits a consumer group's offsets.
 #[derive(Clone, PartialEq, Message)]
 pub struct CommitOffsets {
     /// Consumer group.
     #[prost(string, tag = "1")]
     pub group: String,
-    /// Empty for a commit from outside (seek, plain offset storage): allowed while the group has no members.
+    /// The member id. Empty for a non-member commit (offset reset, plain offset storage), which requires an empty group.
     #[prost(string, tag = "2")]
     pub member_id: String,
     /// The member's epoch; 0 with an empty id.
     #[prost(sint64, tag = "3")]
     pub member_epoch: i64,
-    /// Positions.
+    /// The offsets to commit.
     #[prost(message, repeated, tag = "4")]
     pub positions: Vec<Position>,
-    /// Grows from one commit of a client to its next, and is the same when one is tried again: what was overtaken on its way is not kept. 0 for a client that
-    /// does not count.
+    /// The client's commit sequence number, or 0 if unused. Increases with each commit and stays the same on a retry. The server discards a commit that a newer one has overtaken.
     #[prost(uint64, tag = "5")]
     pub sequence: u64,
-    /// Who counts, for a commit from outside: a number that looks like chance. 0 for a client that does not count.
+    /// For a non-member commit, the random client id that `sequence` belongs to; 0 if unused.
     #[prost(uint64, tag = "6")]
     pub committer: u64,
 }
 
-/// Answer to [`CommitOffsets`]: failures by position index, empty where all are kept (and synced).
+/// Response to [`CommitOffsets`]. Has no failures if all offsets were stored and synced.
 #[derive(Clone, PartialEq, Message)]
 pub struct CommitOffsetsReply {
-    /// What failed.
+    /// The offsets that were not committed.
     #[prost(message, repeated, tag = "1")]
     pub failures: Vec<CommitFailure>,
 }
 
-/// One position that was not kept.
+/// An offset that could not be committed.
 #[derive(Clone, PartialEq, Message)]
 pub struct CommitFailure {
-    /// Index into the request's positions.
+    /// Index into the request's offsets.
     #[prost(uint32, tag = "1")]
     pub position: u32,
-    /// Why.
+    /// The error.
     #[prost(message, optional, tag = "2")]
     pub failure: Option<Failure>,
 }
 
-/// Asks for a group's positions.
+/// Requests a group's committed offsets.
 #[derive(Clone, PartialEq, Message)]
 pub struct FetchOffsets {
     /// Consumer group.
     #[prost(string, tag = "1")]
     pub group: String,
-    /// Which; none means all.
+    /// The requested partitions. Empty means all.
     #[prost(message, repeated, tag = "2")]
     pub partitions: Vec<TopicPartitions>,
 }
 
-/// Answer to [`FetchOffsets`]: only partitions that have a position.
+/// Response to [`FetchOffsets`]. Omits partitions without a committed offset.
 #[derive(Clone, PartialEq, Message)]
 pub struct FetchOffsetsReply {
-    /// Positions.
+    /// The committed offsets.
     #[prost(message, repeated, tag = "1")]
     pub positions: Vec<Position>,
 }
 
-/// Asks for all consumer groups.
+/// Requests all consumer groups.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct ListGroups {}
 
-/// Answer to [`ListGroups`].
+/// Response to [`ListGroups`].
 #[derive(Clone, PartialEq, Message)]
 pub struct ListGroupsReply {
     /// Groups by name.
@@ -958,7 +960,7 @@ pub struct ListGroupsReply {
     pub groups: Vec<GroupListing>,
 }
 
-/// One group, in short.
+/// Summary of a consumer group.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupListing {
     /// Name.
@@ -967,18 +969,18 @@ pub struct GroupListing {
     /// `empty`, `stable` or `reconciling`; a classic group is `preparing-rebalance` and `completing-rebalance` instead of the last.
     #[prost(string, tag = "2")]
     pub state: String,
-    /// Members.
+    /// Number of members.
     #[prost(uint32, tag = "3")]
     pub members: u32,
-    /// For a classic group of Kafka's, whose members share out among themselves, what kind it is, such as `consumer`; else empty.
+    /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`; otherwise empty.
     #[prost(string, tag = "4")]
     pub classic: String,
-    /// Of which sort its members are: `native`, Kafka's `classic` or Kafka's newer `consumer`; empty if there are none.
+    /// The group protocol of the members: `native`, Kafka's `classic` or Kafka's newer `consumer`; empty if there are none.
     #[prost(string, tag = "5")]
     pub sort: String,
 }
 
-/// Asks for one group.
+/// Requests the description of a consumer group.
 #[derive(Clone, PartialEq, Message)]
 pub struct DescribeGroup {
     /// Consumer group.
@@ -986,7 +988,7 @@ pub struct DescribeGroup {
     pub group: String,
 }
 
-/// Answer to [`DescribeGroup`].
+/// Response to [`DescribeGroup`].
 #[derive(Clone, PartialEq, Message)]
 pub struct DescribeGroupReply {
     /// Name.
@@ -995,19 +997,19 @@ pub struct DescribeGroupReply {
     /// `empty`, `stable` or `reconciling`; a classic group is `preparing-rebalance` and `completing-rebalance` instead of the last.
     #[prost(string, tag = "2")]
     pub state: String,
-    /// Grows with every change of members or subscriptions.
+    /// The group epoch. Increases with every membership or subscription change.
     #[prost(sint64, tag = "3")]
     pub epoch: i64,
     /// Members.
     #[prost(message, repeated, tag = "4")]
     pub members: Vec<MemberInfo>,
-    /// Positions with the end of each partition, so that lag can be told.
+    /// The committed offsets, with each partition's end offset for computing lag.
     #[prost(message, repeated, tag = "5")]
     pub positions: Vec<GroupPosition>,
-    /// For a classic group of Kafka's, whose members share out among themselves, what kind it is, such as `consumer`; else empty.
+    /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`; otherwise empty.
     #[prost(string, tag = "6")]
     pub classic: String,
-    /// Of which sort its members are: `native`, Kafka's `classic` or Kafka's newer `consumer`; empty if there are none.
+    /// The group protocol of the members: `native`, Kafka's `classic` or Kafka's newer `consumer`; empty if there are none.
     #[prost(string, tag = "7")]
     pub sort: String,
 }
@@ -1018,38 +1020,38 @@ pub struct MemberInfo {
     /// Its id.
     #[prost(string, tag = "1")]
     pub member_id: String,
-    /// The application.
+    /// The client id.
     #[prost(string, tag = "2")]
     pub client_id: String,
-    /// Where it connects from.
+    /// The client's host.
     #[prost(string, tag = "3")]
     pub host: String,
     /// Its epoch.
     #[prost(sint64, tag = "4")]
     pub epoch: i64,
-    /// What it owns.
+    /// The partitions that the member currently owns.
     #[prost(message, repeated, tag = "5")]
     pub owned: Vec<TopicPartitions>,
-    /// What it should own.
+    /// The member's target assignment.
     #[prost(message, repeated, tag = "6")]
     pub assigned: Vec<TopicPartitions>,
 }
 
-/// A group's position in one partition.
+/// A group's committed offset in one partition, with the partition's offset range.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupPosition {
-    /// The position.
+    /// The committed offset.
     #[prost(message, optional, tag = "1")]
     pub position: Option<Position>,
-    /// First offset still there.
+    /// The log start offset.
     #[prost(uint64, tag = "2")]
     pub start_offset: u64,
-    /// Offset after the last committed record; lag is its distance from the position.
+    /// Offset after the last committed record. The lag is its distance from the group's committed offset.
     #[prost(uint64, tag = "3")]
     pub end_offset: u64,
 }
 
-/// Deletes an empty group and its positions.
+/// Deletes an empty group and its committed offsets.
 #[derive(Clone, PartialEq, Message)]
 pub struct DeleteGroup {
     /// Consumer group.
@@ -1057,31 +1059,31 @@ pub struct DeleteGroup {
     pub group: String,
 }
 
-/// Sets the quota of a client id. 0 takes a limit away.
+/// Sets the quota of a client id. A rate of 0 removes that limit.
 #[derive(Clone, PartialEq, Message)]
 pub struct AlterQuota {
-    /// Client id; empty is the default for all that have none of their own.
+    /// The client id. Empty sets the default for clients without their own quota.
     #[prost(string, tag = "1")]
     pub client_id: String,
-    /// Bytes per second that it may produce, per core it talks to.
+    /// Produce limit in bytes per second, per core.
     #[prost(uint64, tag = "2")]
     pub produce_bytes_per_s: u64,
-    /// Bytes per second that it may fetch, per core it talks to.
+    /// Fetch limit in bytes per second, per core.
     #[prost(uint64, tag = "3")]
     pub fetch_bytes_per_s: u64,
-    /// Whose quota it is, if it is a user's; empty for all users that have none of their own.
+    /// The user, for a user quota. Empty sets the default for users without their own quota.
     #[prost(string, optional, tag = "4")]
     pub user: Option<String>,
-    /// With a user: it is of all its clients together, and `client_id` says nothing.
+    /// With a user: whether all of the user's clients share the quota. `client_id` is then ignored.
     #[prost(bool, tag = "5")]
     pub all_clients: bool,
 }
 
-/// Asks for all quotas.
+/// Requests all quotas.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct ListQuotas {}
 
-/// Answer to [`ListQuotas`].
+/// Response to [`ListQuotas`].
 #[derive(Clone, PartialEq, Message)]
 pub struct ListQuotasReply {
     /// Quotas by client id.
@@ -1089,7 +1091,7 @@ pub struct ListQuotasReply {
     pub quotas: Vec<AlterQuota>,
 }
 
-/// What is kept of a user's password. The password itself never travels.
+/// A user's SCRAM credential. The password itself is never sent.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UserCredential {
     /// Kafka's number of the mechanism: 1 SCRAM-SHA-256, 2 SCRAM-SHA-512.
@@ -1098,7 +1100,7 @@ pub struct UserCredential {
     /// Iterations of PBKDF2, from 4,096 to 16,384.
     #[prost(uint32, tag = "2")]
     pub iterations: u32,
-    /// Its salt. Empty in answers.
+    /// The salt. Empty in responses.
     #[prost(bytes = "vec", tag = "3")]
     pub salt: Vec<u8>,
     /// SCRAM's StoredKey. Empty in answers.
@@ -1109,24 +1111,24 @@ pub struct UserCredential {
     pub server_key: Vec<u8>,
 }
 
-/// Changes what is kept of a user's passwords; a user of whom nothing is kept is none. All of it is done, or nothing.
+/// Atomically sets and deletes a user's credentials. A user without credentials ceases to exist.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AlterUser {
     /// The user: 1 to 255 bytes.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Kept from now on, in the place of what was there of the same mechanism.
+    /// Credentials to store. Each replaces the existing one of the same mechanism.
     #[prost(message, repeated, tag = "2")]
     pub keep: Vec<UserCredential>,
-    /// Mechanisms of which nothing is kept any more; refused where nothing was.
+    /// Mechanisms whose credentials are deleted. The request fails if one does not exist.
     #[prost(uint32, repeated, tag = "3")]
     pub forget: Vec<u32>,
-    /// They are not refused either way: the request may have been carried out before.
+    /// Marks a retry that may already have been applied. Deleting a missing credential is then not an error.
     #[prost(bool, tag = "4")]
     pub again: bool,
 }
 
-/// Asks for all users.
+/// Requests all users.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct ListUsers {}
 
@@ -1136,12 +1138,12 @@ pub struct UserInfo {
     /// Its name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// What is kept, without salts and keys.
+    /// The user's credentials, without salts and keys.
     #[prost(message, repeated, tag = "2")]
     pub credentials: Vec<UserCredential>,
 }
 
-/// Answer to [`ListUsers`].
+/// Response to [`ListUsers`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ListUsersReply {
     /// Users by name.
@@ -1149,16 +1151,16 @@ pub struct ListUsersReply {
     pub users: Vec<UserInfo>,
 }
 
-/// Lets a principal do something, or forbids it. Numbers are Kafka's.
+/// An ACL entry that allows or denies an operation. The numeric codes are Kafka's.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AclEntry {
-    /// What the resource is: 2 a topic, 3 a group, 4 the cluster, 5 a transactional id.
+    /// The resource type: 2 topic, 3 group, 4 cluster, 5 transactional id.
     #[prost(int32, tag = "1")]
     pub resource: i32,
-    /// Its name, or how that begins.
+    /// The resource name or prefix.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Which of the two: 3 the name (`*` for any), 4 its beginning.
+    /// The pattern type: 3 literal (`*` matches any name), 4 prefixed.
     #[prost(int32, tag = "3")]
     pub pattern: i32,
     /// `User:` and a name, or `*`.
@@ -1167,30 +1169,30 @@ pub struct AclEntry {
     /// An address, or `*`.
     #[prost(string, tag = "5")]
     pub host: String,
-    /// What is done: 2 anything, 3 read, 4 write, and so on.
+    /// The operation: 2 all, 3 read, 4 write, and so on.
     #[prost(int32, tag = "6")]
     pub operation: i32,
-    /// 2 forbids, 3 lets.
+    /// The permission type: 2 deny, 3 allow.
     #[prost(int32, tag = "7")]
     pub permission: i32,
 }
 
-/// Adds and takes away ACLs, all or none: what is there already is not added, and what is not there is not missed.
+/// Atomically adds and removes ACLs. Adding an existing entry or removing a missing one has no effect.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AlterAcls {
-    /// From now on.
+    /// The entries to add.
     #[prost(message, repeated, tag = "1")]
     pub add: Vec<AclEntry>,
-    /// No more.
+    /// The entries to remove.
     #[prost(message, repeated, tag = "2")]
     pub remove: Vec<AclEntry>,
 }
 
-/// Asks for nothing: keeps a connection alive and measures the way.
+/// An empty request, used for keep-alive and to measure round-trip time.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Ping {}
 
-/// Answer to [`Ping`].
+/// Response to [`Ping`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Pong {
     /// The server's clock, in milliseconds since 1970; 0 from servers that do not send it.
@@ -1198,37 +1200,37 @@ pub struct Pong {
     pub wall_ms: i64,
 }
 
-/// A node, as others find it.
+/// A node's identity, addresses and state.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeInfo {
-    /// Its id; 0 for one that has none yet.
+    /// The node id, or 0 if none is assigned yet.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
-    /// Host name or address that clients are told to connect to.
+    /// The host name or address advertised to clients.
     #[prost(string, tag = "2")]
     pub host: String,
-    /// Address where other nodes find it.
+    /// The address that other nodes connect to.
     #[prost(string, tag = "3")]
     pub ip: String,
-    /// The port of all cores together.
+    /// The port shared by all cores.
     #[prost(uint32, tag = "4")]
     pub port: u32,
     /// Each core's own port.
     #[prost(uint32, repeated, tag = "5")]
     pub ports: Vec<u32>,
-    /// Where it stands; empty for nowhere in particular.
+    /// The node's rack; empty if none.
     #[prost(string, tag = "6")]
     pub rack: String,
-    /// `in`, `drained` (it leads nothing until it has started again) or `leaving` (its replicas are to go elsewhere).
+    /// The state: `in`, `drained` (leads nothing until it restarts) or `leaving` (its replicas are being moved away).
     #[prost(string, tag = "7")]
     pub state: String,
-    /// Journal homes that it has.
+    /// Number of log directories.
     #[prost(uint32, tag = "8")]
     pub homes: u32,
-    /// How far its disk has come: a count that goes up at each start, and while it runs.
+    /// The disk generation: a counter that increases at each start and while the node runs.
     #[prost(uint64, tag = "9")]
     pub age: u64,
-    /// The start that has brought it there, a number that looks like chance.
+    /// The random id of the process start that reached this disk generation.
     #[prost(uint64, tag = "10")]
     pub start: u64,
 }
@@ -1236,24 +1238,24 @@ pub struct NodeInfo {
 /// One replica of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct ReplicaInfo {
-    /// Raft's id, never used again.
+    /// The Raft replica id. Never reused.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Where it lives.
+    /// The node that hosts the replica.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
 }
 
-/// A node wants to be a part of the cluster, or says where it is to be found now.
+/// A node's request to join the cluster or to update its address.
 #[derive(Clone, PartialEq, Message)]
 pub struct JoinCluster {
     /// The node.
     #[prost(message, optional, tag = "1")]
     pub node: Option<NodeInfo>,
-    /// The cluster that it is a part of, as text; empty for one that is of none yet.
+    /// The node's cluster id as text; empty for a new node.
     #[prost(string, tag = "2")]
     pub cluster_id: String,
-    /// The node whose place one that is of no cluster yet is to take; 0 for none.
+    /// The id of the node that this new node replaces; 0 for none.
     #[prost(uint64, tag = "3")]
     pub replaces: u64,
     /// Another node has forwarded this request to the leader of the catalog.
@@ -1261,7 +1263,7 @@ pub struct JoinCluster {
     pub is_forwarded: bool,
 }
 
-/// Answer to [`JoinCluster`].
+/// Response to [`JoinCluster`].
 #[derive(Clone, PartialEq, Message)]
 pub struct JoinReply {
     /// The cluster.
@@ -1270,43 +1272,43 @@ pub struct JoinReply {
     /// The node's id.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
-    /// Its replica of the meta group.
+    /// The id of the node's meta group replica.
     #[prost(uint64, tag = "3")]
     pub meta_replica: u64,
-    /// The replicas that the meta group began with.
+    /// The initial replicas of the meta group.
     #[prost(message, repeated, tag = "4")]
     pub meta_first: Vec<ReplicaInfo>,
     /// All nodes.
     #[prost(message, repeated, tag = "5")]
     pub nodes: Vec<NodeInfo>,
-    /// Journal homes of every node.
+    /// Number of log directories on every node.
     #[prost(uint32, tag = "6")]
     pub homes: u32,
 }
 
-/// Asks how the cluster is.
+/// Requests the cluster's status.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct DescribeCluster {}
 
-/// Answer to [`DescribeCluster`].
+/// Response to [`DescribeCluster`].
 #[derive(Clone, PartialEq, Message)]
 pub struct DescribeClusterReply {
-    /// The cluster, as text.
+    /// The cluster id, as text.
     #[prost(string, tag = "1")]
     pub cluster_id: String,
-    /// Who leads the meta group; 0 if nobody is known to.
+    /// The node that leads the meta group; 0 if unknown.
     #[prost(uint64, tag = "2")]
     pub meta_leader: u64,
     /// All nodes.
     #[prost(message, repeated, tag = "3")]
     pub nodes: Vec<NodeHealth>,
-    /// Partitions, and replicas of them that are wanted.
+    /// Number of partitions.
     #[prost(uint64, tag = "4")]
     pub partitions: u64,
-    /// Partitions that nobody leads, as far as the nodes that answered know.
+    /// Partitions without a leader, according to the nodes that responded.
     #[prost(message, repeated, tag = "5")]
     pub leaderless: Vec<TopicPartitions>,
-    /// Partitions of which a wanted replica is missing, silent or behind.
+    /// Partitions with a desired replica that is missing, unresponsive or lagging.
     #[prost(message, repeated, tag = "6")]
     pub under_replicated: Vec<TopicPartitions>,
 }
@@ -1317,41 +1319,41 @@ pub struct NodeHealth {
     /// The node.
     #[prost(message, optional, tag = "1")]
     pub node: Option<NodeInfo>,
-    /// Whether it has answered.
+    /// Whether the node responded.
     #[prost(bool, tag = "2")]
     pub up: bool,
-    /// Replicas that it is to have.
+    /// Number of replicas assigned to the node.
     #[prost(uint64, tag = "3")]
     pub replicas: u64,
-    /// Groups that it leads.
+    /// Number of groups that the node leads.
     #[prost(uint64, tag = "4")]
     pub leads: u64,
-    /// Of those, how many others could lead.
+    /// Number of groups led by the node that another node could lead.
     #[prost(uint64, tag = "5")]
     pub leads_with_others: u64,
-    /// The disk of its data directory; none if it has not answered.
+    /// Disk space of the data directory; absent if the node did not respond.
     #[prost(message, optional, tag = "6")]
     pub disk: Option<DiskSpace>,
 }
 
-/// Has replicas and leaders spread evenly over the nodes.
+/// Spreads replicas and leaders evenly over the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Rebalance {
-    /// Only says what would move.
+    /// Whether to only return the plan.
     #[prost(bool, tag = "1")]
     pub dry_run: bool,
 }
 
-/// Answer to [`Rebalance`]: what moves, while everything is in use.
+/// Response to [`Rebalance`]: the planned moves, which run online.
 #[derive(Clone, PartialEq, Message)]
 pub struct RebalanceReply {
     /// Replicas that move.
     #[prost(message, repeated, tag = "1")]
     pub moves: Vec<ReplicaMove>,
-    /// Partitions that another of their nodes is to lead.
+    /// Number of partitions whose preferred leader changes.
     #[prost(uint64, tag = "2")]
     pub leaders: u64,
-    /// What each node has before and after.
+    /// Each node's load before and after.
     #[prost(message, repeated, tag = "3")]
     pub loads: Vec<NodeLoad>,
 }
@@ -1365,15 +1367,15 @@ pub struct ReplicaMove {
     /// Partition.
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// The node that has it.
+    /// The source node.
     #[prost(uint64, tag = "3")]
     pub from: u64,
-    /// The node that is to have it.
+    /// The destination node.
     #[prost(uint64, tag = "4")]
     pub to: u64,
 }
 
-/// What a node has, before and after a [`Rebalance`].
+/// A node's load before and after a [`Rebalance`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct NodeLoad {
     /// The node.
@@ -1385,26 +1387,26 @@ pub struct NodeLoad {
     /// Replicas after.
     #[prost(uint64, tag = "3")]
     pub replicas_after: u64,
-    /// Partitions that it should lead, before.
+    /// Number of partitions that prefer this node as leader, before.
     #[prost(uint64, tag = "4")]
     pub leads_before: u64,
-    /// And after.
+    /// Number of partitions that prefer this node as leader, after.
     #[prost(uint64, tag = "5")]
     pub leads_after: u64,
 }
 
-/// Groups have other replicas now, or need others.
+/// Reports groups whose replica set has changed or needs repair.
 #[derive(Clone, PartialEq, Message)]
 pub struct Moved {
-    /// Groups that have other replicas now.
+    /// Groups whose replica set has changed.
     #[prost(message, repeated, tag = "1")]
     pub groups: Vec<MovedGroup>,
-    /// Replicas that take no part in their groups any more, since what they have is damaged: they are to be made anew.
+    /// Replicas that have stopped because their data is corrupt and must be rebuilt.
     #[prost(message, repeated, tag = "2")]
     pub broken: Vec<MovedGroup>,
 }
 
-/// One of [`Moved`].
+/// A group and its replicas in a [`Moved`] request.
 #[derive(Clone, PartialEq, Message)]
 pub struct MovedGroup {
     /// The group.
@@ -1415,54 +1417,54 @@ pub struct MovedGroup {
     pub replicas: Vec<ReplicaInfo>,
 }
 
-/// What becomes of a node.
+/// A change to a node's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeChange {
-    /// Its replicas are to go elsewhere.
+    /// Moves the node's replicas to other nodes.
     Leave = 0,
-    /// It is to have replicas.
+    /// Returns the node to service.
     Return = 1,
-    /// It is no part of the cluster any more; it must have no replicas.
+    /// Removes the node from the cluster. It must have no replicas.
     Remove = 2,
-    /// It is to lead nothing until it has started again.
+    /// Transfers all leadership away from the node until it restarts.
     Drain = 3,
 }
 
-/// Changes what becomes of a node.
+/// Changes a node's state.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct AlterNode {
     /// The node.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
-    /// What.
+    /// The change to apply.
     #[prost(enumeration = "NodeChange", tag = "2")]
     pub change: i32,
 }
 
-/// Asks a node how its replicas are.
+/// Requests the status of a node's replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct NodeReport {}
 
-/// Answer to [`NodeReport`].
+/// Response to [`NodeReport`].
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeReportReply {
-    /// Groups that it leads.
+    /// The groups that the node leads.
     #[prost(uint64, repeated, tag = "1")]
     pub leads: Vec<u64>,
-    /// Of those, how many others could lead.
+    /// Number of groups in `leads` that another node could lead.
     #[prost(uint64, tag = "4")]
     pub leads_with_others: u64,
-    /// Of those, the ones of which a wanted replica is missing, silent or behind.
+    /// The groups in `leads` with a desired replica that is missing, unresponsive or lagging.
     #[prost(uint64, repeated, tag = "2")]
     pub behind: Vec<u64>,
-    /// Groups of which a replica here takes no part any more until it is repaired.
+    /// The groups whose local replica has stopped until it is repaired.
     #[prost(uint64, repeated, tag = "3")]
     pub broken: Vec<u64>,
     /// The disk of the data directory.
     #[prost(message, optional, tag = "5")]
     pub disk: Option<DiskSpace>,
-    /// Other nodes that it hears from.
+    /// The other nodes from which this node receives messages.
     #[prost(uint64, repeated, tag = "6")]
     pub hears: Vec<u64>,
 }
@@ -1484,144 +1486,144 @@ pub struct DiskSpace {
     pub is_full: bool,
 }
 
-/// Of which groups a node is the leader.
+/// The leaders of a set of groups.
 #[derive(Clone, PartialEq, Message)]
 pub struct Leads {
     /// The groups.
     #[prost(uint64, repeated, tag = "1")]
     pub groups: Vec<u64>,
-    /// The terms in which they are led, in the same order; 0 where it is not known who leads.
+    /// The leader's term for each group; 0 if the leader is unknown.
     #[prost(uint64, repeated, tag = "2")]
     pub terms: Vec<u64>,
-    /// The nodes that lead them, in the same order; none where it is whoever says so.
+    /// The leader's node for each group; empty if the sender leads them.
     #[prost(uint64, repeated, tag = "3")]
     pub nodes: Vec<u64>,
 }
 
-/// Where the logs of groups begin.
+/// The log start offsets of a set of groups.
 #[derive(Clone, PartialEq, Message)]
 pub struct Starts {
     /// The groups.
     #[prost(uint64, repeated, tag = "1")]
     pub groups: Vec<u64>,
-    /// The first offset that is still there of each, in the same order.
+    /// The log start offset of each group, in the same order.
     #[prost(uint64, repeated, tag = "2")]
     pub offsets: Vec<u64>,
 }
 
-/// Partitions and groups are to be in a transaction, or are asked whether they are.
+/// Adds partitions and consumer groups to a transaction, or verifies that they are part of it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct JoinTransaction {
-    /// The producer's name for its transactions.
+    /// The transactional id.
     #[prost(string, tag = "1")]
     pub transactional_id: String,
-    /// Its id.
+    /// The producer id.
     #[prost(uint64, tag = "2")]
     pub producer_id: u64,
-    /// Its epoch.
+    /// The producer epoch.
     #[prost(uint32, tag = "3")]
     pub epoch: u32,
     /// Partitions that records are written to.
     #[prost(message, repeated, tag = "4")]
     pub partitions: Vec<TopicPartitions>,
-    /// Groups whose positions are kept.
+    /// The consumer groups whose offsets the transaction commits.
     #[prost(string, repeated, tag = "5")]
     pub groups: Vec<String>,
-    /// Whether they are added; else they must be in it.
+    /// Whether to add the partitions and groups. Otherwise they must already be in the transaction.
     #[prost(bool, tag = "6")]
     pub add: bool,
 }
 
-/// Why something about a transaction is refused; numbers as Kafka's error codes.
+/// The error of a transaction request. The values are Kafka's error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum TransactionRefusal {
-    /// It is not.
+    /// No error.
     None = 0,
-    /// A partition is not known to the coordinator yet: to be tried again.
+    /// The coordinator does not know a partition yet. Retriable.
     Unknown = 3,
-    /// What is asked for makes no sense, as a name that is too long.
+    /// The request is invalid, for example because a name is too long.
     Invalid = 42,
-    /// The transaction is not in a state for that.
+    /// The transaction's state does not allow the operation.
     State = 48,
-    /// The producer's id is not that of its name, or the name is not known.
+    /// The transactional id is unknown or maps to another producer id.
     Producer = 49,
-    /// It may not last so long.
+    /// The transaction timeout is too long.
     Timeout = 50,
-    /// The one before is not ended everywhere yet: to be tried again.
+    /// The previous transaction is still completing. Retriable.
     Concurrent = 51,
-    /// There are as many as there may be: to be tried again.
+    /// The limit on the number of transactions is reached. Retriable.
     Full = 15,
-    /// A newer producer of the same name is there.
+    /// A newer producer with the same transactional id exists.
     Fenced = 90,
 }
 
-/// Answer to [`JoinTransaction`].
+/// Response to [`JoinTransaction`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct JoinTransactionReply {
-    /// Why it is refused.
+    /// The error, if any.
     #[prost(enumeration = "TransactionRefusal", tag = "1")]
     pub refusal: i32,
-    /// Which of its producer's transactions it is.
+    /// The producer's transaction number.
     #[prost(uint32, tag = "2")]
     pub number: u32,
 }
 
-/// A transaction ends in partitions and groups.
+/// Commits or aborts a transaction in partitions and consumer groups.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct EndTransaction {
-    /// Whose it is.
+    /// The producer id.
     #[prost(uint64, tag = "1")]
     pub producer_id: u64,
-    /// The epoch that its marker has.
+    /// The producer epoch for the transaction marker.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Which of its producer's transactions it is.
+    /// The producer's transaction number.
     #[prost(uint32, tag = "3")]
     pub number: u32,
-    /// Whether it takes effect.
+    /// True to commit, false to abort.
     #[prost(bool, tag = "4")]
     pub commit: bool,
-    /// Where it ends.
+    /// The partitions to write markers to.
     #[prost(message, repeated, tag = "5")]
     pub partitions: Vec<TopicPartitions>,
-    /// Groups whose positions it keeps.
+    /// The consumer groups with offsets in the transaction.
     #[prost(string, repeated, tag = "6")]
     pub groups: Vec<String>,
 }
 
-/// A transaction of a producer is open in a partition: whoever looks after the producer is to say whether it is one that will be ended.
+/// Checks with the producer's coordinator whether it will end a transaction that is open in a partition.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct DisownTransaction {
-    /// Whose it is.
+    /// The producer id.
     #[prost(uint64, tag = "1")]
     pub producer_id: u64,
-    /// Where it is open.
+    /// The topic in which the transaction is open.
     #[prost(string, tag = "2")]
     pub topic: String,
-    /// Which of its partitions that is.
+    /// The partition in which the transaction is open.
     #[prost(uint32, tag = "3")]
     pub partition: u32,
-    /// The number of the last transaction of the producer that has ended there, 0 for none.
+    /// The number of the producer's last completed transaction in the partition; 0 for none.
     #[prost(uint32, tag = "4")]
     pub ended: u32,
 }
 
-/// Answer to [`DisownTransaction`], by those coordinators that the node has.
+/// Response to [`DisownTransaction`], covering the coordinators on the responding node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct DisownTransactionReply {
-    /// For which partitions of `__consumer_offsets` it is said.
+    /// The partitions of `__consumer_offsets` that this response covers.
     #[prost(uint32, repeated, tag = "1")]
     pub coordinators: Vec<u32>,
-    /// Why it is not for others to end.
+    /// The reason that the requester must not end the transaction, if any.
     #[prost(enumeration = "TransactionRefusal", tag = "2")]
     pub refusal: i32,
-    /// A number that no transaction of the producer has, or will have; 0 if nobody here looks after the producer.
+    /// A transaction number that the producer has never used and never will; 0 if no coordinator here manages the producer.
     #[prost(uint32, tag = "3")]
     pub number: u32,
 }
 
-/// Answer to [`EndTransaction`]: where it has not ended yet, and is to be ended again.
+/// Response to [`EndTransaction`]: the partitions and groups where the request must be retried.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct EndTransactionReply {
     /// Partitions.

@@ -16,14 +16,14 @@ fn lost() -> Outcome {
     Outcome::Again { error, wait: Duration::ZERO }
 }
 
-/// A partition that remembers as many batches of a producer as a server does, by their numbers.
+/// Model of a partition with the server's deduplication window, tracked by batch number.
 #[derive(Default)]
 struct Server {
     last: u64,
 }
 
 impl Server {
-    /// Whether it takes a batch, or has it; false if one before it is missing.
+    /// Returns true if the batch is appended or is a duplicate, and false if an earlier batch is missing.
     fn takes(&mut self, number: u64) -> bool {
         assert!(
             number + IN_FLIGHT_MAX as u64 > self.last,
@@ -36,9 +36,9 @@ impl Server {
     }
 }
 
-/// Whatever answers are lost, and however often: a batch that is sent again is one that the server remembers.
+/// A retried batch stays within the server's deduplication window, whichever responses are lost.
 #[test]
-fn what_is_sent_again_is_still_remembered() {
+fn retries_stay_within_dedup_window() {
     for seed in 1..=300_u64 {
         let (mut lane, mut server, mut now) = (Lane::new("t".into(), 0, "there:1".into(), 0), Server::default(), Instant::now());
         let mut chance = seed;
@@ -55,7 +55,7 @@ fn what_is_sent_again_is_still_remembered() {
                 lane.sent(batch);
                 lane.check(&RULES);
             }
-            // A connection ends, with or without what was sent last; or the oldest is answered.
+            // Either the connection fails after some of the batches arrived, or the oldest batch gets its response.
             let all = draw(4) == 0;
             let arrive = draw(lane.in_flight.len() as u64 + 1) as usize;
             let out: Vec<u64> = lane.in_flight.iter().map(|flight| flight.number).collect();

@@ -16,7 +16,7 @@ fn stream(names: &[(String, Vec<u8>)]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn any_cut_of_the_stream_gives_the_same_frames(
+    fn decoding_is_independent_of_read_boundaries(
         names in proptest::collection::vec((".{0,20}", proptest::collection::vec(any::<u8>(), 0..200)), 1..8),
         cuts in proptest::collection::vec(1..50_usize, 1..200),
     ) {
@@ -54,7 +54,7 @@ proptest! {
 }
 
 #[test]
-fn a_claim_of_gigabytes_takes_no_memory() {
+fn huge_declared_length_is_not_allocated() {
     let mut buf = BytesMut::new();
     buf.put_u32_le(2 << 30);
     assert_eq!(DECODER.decode(&mut buf), Err(FrameError::TooLarge { claimed: 2 << 30, limit: 1 << 20 }));
@@ -65,7 +65,7 @@ fn a_claim_of_gigabytes_takes_no_memory() {
 }
 
 #[test]
-fn odd_heads_are_refused() {
+fn invalid_headers_are_rejected() {
     let sound = encode(Kind::Ping, Flags::REQUEST, 7, &Ping {}, 0);
     let with = |at: usize, byte: u8| {
         let mut bytes = BytesMut::from(&sound[..]);
