@@ -1,8 +1,16 @@
-//! The node and the millpond command.
+//! The server node and the `millpond` command.
 //!
-//! In reading order: [`keyed`] state written down as records · [`security`] who somebody is · [`catalog`] which topics there are and where they live ·
-//! [`coordinator`] consumer groups · [`quota`] who may send how much · [`metrics`] what the cores tell about themselves ·
-//! [`http`] what the outside may ask · [`kafka`] Kafka's protocol as bytes · [`front`] connections.
+//! Modules in reading order:
+//!
+//! - [`keyed`]: state persisted as records
+//! - [`security`]: authentication and authorization
+//! - [`catalog`]: topics and their placement
+//! - [`coordinator`]: consumer groups
+//! - [`quota`]: client quotas
+//! - [`metrics`]: per-core metrics
+//! - [`http`]: metrics and health endpoints
+//! - [`kafka`]: the Kafka wire protocol
+//! - [`frontend`]: client connections
 
 pub mod boot;
 pub mod catalog;

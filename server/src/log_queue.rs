@@ -1,7 +1,6 @@
-//! The way of log lines to stderr: a bounded queue and a thread.
+//! Non-blocking logging to stderr through a bounded queue and a writer thread.
 //!
-//! A core that logs must not wait until the other end of stderr reads: a full pipe blocks its writer. Lines for which the queue has no room are dropped, and so are
-//! lines of one place in the code that logs too often, as when a client connects again and again. They are counted ([`lines_dropped`]), and the log says how many.
+//! A full stderr pipe blocks its writer, and a core must never block. Lines are dropped if the queue is full or if one call site logs too often, for example when a client reconnects in a loop. Dropped lines are counted ([`lines_dropped`]) and the count is logged.
 #![expect(clippy::disallowed_methods, reason = "the thread that may block, so that cores do not")]
 
 use millpond_runtime::FxHashMap;
@@ -18,11 +17,11 @@ use std::{
 use tracing::{Level, Metadata, callsite::Identifier};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that wait to be written.
+/// Maximum number of queued lines.
 const QUEUED_MAX: usize = 4096;
-/// Lines per second of one place in the code. Errors have no such limit.
+/// Rate limit per call site. Errors are exempt.
 const LINES_PER_SECOND: u32 = 100;
-/// How long [`Flusher::flush`] waits before it looks again whether the queue has room.
+/// Retry interval of [`Flusher::flush`] while the queue is full.
 const FULL_WAIT: Duration = Duration::from_millis(5);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
@@ -35,14 +34,14 @@ pub fn lines_dropped() -> u64 {
 
 enum Item {
     Line(Vec<u8>),
-    /// Answered once all lines before it are written.
+    /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// The writer of a subscriber, whose lines go through the queue.
+/// A `tracing` writer that sends lines through the queue.
 pub struct LogQueue {
     items: SyncSender<Item>,
-    /// Lines of each place in the code within its current second.
+    /// Start and line count of the current one-second window, per call site.
     rates: Mutex<FxHashMap<Identifier, (Instant, u32)>>,
 }
 
@@ -51,7 +50,7 @@ pub struct LogQueue {
 pub struct Flusher(SyncSender<Item>);
 
 impl Flusher {
-    /// Waits for at most this time.
+    /// Waits up to `wait` for the queued lines to be written.
     pub fn flush(&self, wait: Duration) {
         let until = Instant::now() + wait;
         let (done, written) = mpsc::sync_channel(1);
@@ -72,7 +71,7 @@ impl LogQueue {
         thread::Builder::new().name("log".into()).spawn(move || {
             let mut reported = 0;
             for item in queued {
-                // Errors of the writer have no other place where they could be logged.
+                // There is nowhere to log a write error.
                 let _ = match item {
                     Item::Line(line) => out.write_all(&line),
                     Item::Flush(done) => out.flush().map(|()| _ = done.try_send(())),

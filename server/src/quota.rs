@@ -1,24 +1,20 @@
-//! How much clients may send and fetch: a token bucket per user, client id, or both, and direction, on one core.
+//! Produce and fetch quotas of one core: a token bucket per direction and per user, client ID, or both.
 //!
-//! A request is always served; what it cost is taken afterwards, and the answer tells the client how long to stay silent
-//! (`throttle_ms`), as in Kafka. The front then reads nothing from the connection for as long. A bucket holds one second
-//! of the rate, so bursts up to that pass; debts are paid by waiting, at most [`THROTTLE_MS_MAX`] at a time.
+//! As in Kafka, a request is always served and charged afterwards, and the response carries the throttle time (`throttle_ms`). The frontend stops reading from the connection for that time. A bucket allows a burst of one second at the configured rate. Any excess is throttled, for at most [`THROTTLE_MS_MAX`] at a time.
 //!
-//! Which quota holds is Kafka's order ([`Quotas::rate`]), for each direction by itself. Whoever it is of has one bucket: the clients of a user share
-//! that user's, and so do the connections of a client id.
+//! Quota precedence follows Kafka ([`Quotas::rate`]) and is resolved per direction. Each quota entity has one bucket: all clients of a user share the user's bucket, and all connections of a client ID share that ID's bucket.
 //!
-//! The table is bounded: clients without limits have no bucket, and when [`CLIENTS_MAX`] have one, those that owe nothing
-//! are forgotten (which costs them nothing). If all owe, newcomers share one bucket until there is room.
+//! The table is bounded. Clients without a quota have no bucket. At [`CLIENTS_MAX`] buckets, those without debt are evicted, which loses no state. If all have debt, new clients share one bucket until there is space.
 
 use crate::catalog::{Quota, Whose};
 use std::collections::BTreeMap;
 
-/// Longest silence asked for at once, in ms.
+/// Maximum throttle time per response, in ms.
 pub const THROTTLE_MS_MAX: u32 = 30_000;
-/// Most buckets.
+/// Maximum number of buckets.
 pub const CLIENTS_MAX: usize = 10_000;
 
-/// What bytes are counted against.
+/// Direction of the traffic that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// Bytes that the client sent.
@@ -27,19 +23,19 @@ pub enum Direction {
     Fetch,
 }
 
-/// All limits and buckets of one core. Both are kept by [`key`], so that looking one up makes nothing.
+/// Quotas and token buckets of one core. Both are indexed by [`key`], so lookups do not allocate.
 #[derive(Debug, Default)]
 pub struct Quotas {
     limits: BTreeMap<String, Quota>,
     buckets: BTreeMap<String, Buckets>,
     shared: Buckets,
-    /// The key that is looked up.
+    /// Reusable buffer for the lookup key.
     key: String,
-    /// When the table was last gone through for clients to forget: once a second at most, since it is long then.
+    /// Time of the last eviction scan. The scan covers a full table, so it runs at most once a second.
     forgot_ns: Option<u64>,
 }
 
-/// Writes whose it is: no name of a user has a zero in it, so no two are written alike.
+/// Writes the lookup key of a quota entity. Keys are unique because user names contain no NUL.
 fn key(out: &mut String, user: Option<&str>, client: Option<&str>) {
     out.clear();
     for (name, end) in [(user, "\0"), (client, "")] {
@@ -57,7 +53,7 @@ struct Buckets {
     fetch: Bucket,
 }
 
-/// What is owed, in bytes × ns per second, so that no rounding is lost; falls by `rate` per ns.
+/// A token bucket, stored as debt in bytes × 10⁹ to avoid rounding. The debt falls by `rate` per ns.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
     owed: u128,
@@ -78,7 +74,7 @@ impl Bucket {
         self.owed = self.owed_at(now_ns, rate) + u128::from(bytes) * SECOND;
         self.at_ns = now_ns.max(self.at_ns);
         self.rate = rate;
-        // One second of the rate is the burst that is free.
+        // The burst allowance is one second at the configured rate.
         let over = self.owed.saturating_sub(u128::from(rate) * SECOND);
         let wait_ms = over.div_ceil(u128::from(rate) * (SECOND / 1000));
         wait_ms.min(u128::from(THROTTLE_MS_MAX)) as u32
@@ -96,7 +92,7 @@ impl Quotas {
         Self::default()
     }
 
-    /// Sets a quota. Debts stay. Called with every [`crate::catalog::Effect::Quota`].
+    /// Sets a quota and keeps accumulated debt. Called for every [`crate::catalog::Effect::Quota`].
     pub fn set(&mut self, whose: &Whose, quota: Quota) {
         key(&mut self.key, whose.user.as_deref(), whose.client.as_deref());
         if quota.is_unlimited() {
@@ -106,13 +102,13 @@ impl Quotas {
         }
     }
 
-    /// These are all the quotas there are. Debts stay.
+    /// Replaces all quotas and keeps accumulated debt.
     pub fn set_all<'a>(&mut self, all: impl Iterator<Item = (&'a Whose, Quota)>) {
         self.limits.clear();
         all.for_each(|(whose, quota)| self.set(whose, quota));
     }
 
-    /// Counts `bytes` of a user's client at `now_ns` (monotonic) and says for how many ms it must be silent: 0 mostly.
+    /// Charges `bytes` to a user's client at `now_ns` (monotonic) and returns the throttle time in ms, or 0.
     pub fn charge(&mut self, now_ns: u64, (user, client): (&str, &str), direction: Direction, bytes: u64) -> u32 {
         if self.limits.is_empty() {
             return 0;
@@ -135,14 +131,19 @@ impl Quotas {
         bucket.charge(now_ns, rate, bytes)
     }
 
-    /// Buckets that are kept.
+    /// Returns the number of buckets.
     #[must_use]
     pub fn clients(&self) -> usize {
         self.buckets.len()
     }
 
-    /// Bytes per second, and whether they are counted by user and by client id; nothing, if there is no limit. It is the first of these that has one, as in
-    /// Kafka (KIP-55): the client id of the user, any client id of the user, the user; the same of any user; the client id, any client id.
+    /// Returns the limit in bytes per second and whether it applies per user and per client ID, or `None` if there is no limit.
+    ///
+    /// The first match wins, as in Kafka (KIP-55):
+    ///
+    /// - the user: with this client ID, with the default client ID, without a client ID
+    /// - the default user, in the same order
+    /// - this client ID, then the default client ID
     fn rate(&mut self, user: &str, client: &str, direction: Direction) -> Option<(u64, bool, bool)> {
         let order = [
             (Some(user), Some(client)),

@@ -1,13 +1,13 @@
-//! The control thread looks up the names of the other nodes while this one has not caught up with its cluster: see [`crate::node::addresses`].
+//! Resolves the host names of peers on the control thread while this node is catching up on metadata. See [`crate::node::addresses`].
 #![expect(clippy::disallowed_methods, reason = "the control thread runs tokio")]
 
 use crate::node::Shared;
 use std::{sync::Arc, time::Duration};
 use tokio::{net::lookup_host, time};
 
-/// How often.
+/// Interval between rounds of lookups.
 const EVERY: Duration = Duration::from_secs(2);
-/// A name server that does not answer within this time is asked again later.
+/// Timeout of one DNS lookup. The lookup is retried in the next round.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Looks names up until the task is dropped.

@@ -1,7 +1,6 @@
-//! A node on this machine: its cores, and the control thread beside them.
+//! Runs a node: its cores and the control thread.
 //!
-//! The control thread is the one that calls [`run`]: it locks the data directory, starts the cores, serves HTTP, hears signals, and
-//! waits for the cores to end. It never touches what cores own; they meet in [`Shared`].
+//! The control thread is the caller of [`run`]. It locks the data directory, starts the cores, serves HTTP, handles signals, and waits for the cores to exit. It never accesses core-owned state and communicates with the cores through [`Shared`].
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -19,7 +18,7 @@ use crate::{
     },
     resolve,
 };
-/// What the cores run on.
+/// Runtime backend of the cores.
 #[cfg(feature = "glommio")]
 use millpond_runtime::glo::GloRt as Door;
 #[cfg(not(feature = "glommio"))]
@@ -39,48 +38,48 @@ use std::{
 };
 use tokio::{net::TcpListener, sync::oneshot};
 
-/// A core that has not reported for this long is taken for dead.
+/// Time without a metrics report after which a core is considered dead.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
-/// What a node says that comes into its cluster, comes back, or was taken out of it.
+/// Readiness message of a node that is joining or rejoining its cluster, or was removed from it.
 const LEARNING: &str = "this node does not know what its cluster knows: is a majority of its nodes running, and is this one a part of it?";
-/// How long HTTP may finish what is under way once the cores have ended.
+/// Grace period for in-flight HTTP requests after the cores have stopped.
 const HTTP_WITHIN: Duration = Duration::from_secs(2);
 
-/// What to serve.
+/// Configuration of a server process.
 #[derive(Clone, Debug)]
 pub struct ServeConfig {
-    /// The node.
+    /// Node configuration.
     pub node: NodeConfig,
-    /// Where HTTP is served; `None` for nowhere. Port 0 picks one.
+    /// HTTP listen address; `None` disables HTTP. Port 0 picks a free port.
     pub http: Option<SocketAddr>,
-    /// How connections speak TLS; `None` for those in the clear.
+    /// TLS configuration; `None` means plaintext.
     pub tls: Option<Tls>,
     /// The CPU of each core; `None` leaves it to the scheduler.
     pub cpus: Vec<Option<usize>>,
-    /// Threads beside the cores, for compression and the like.
+    /// Size of the thread pool for compression and similar work.
     pub pool_threads: usize,
-    /// How long an idle core looks for news before it sleeps; see [`CoresConfig::idle_poll`].
+    /// Time an idle core polls before it sleeps; see [`CoresConfig::idle_poll`].
     pub idle_poll: Duration,
 }
 
-/// Where a node can be reached.
+/// Addresses and identity of a node that has started serving.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Ready {
-    /// The address of all cores.
+    /// Address shared by all cores.
     pub listen: SocketAddr,
-    /// Each core's own.
+    /// Address of each core.
     pub cores: Vec<SocketAddr>,
-    /// HTTP.
+    /// HTTP address.
     pub http: Option<SocketAddr>,
-    /// The cluster.
+    /// Cluster ID.
     pub cluster_id: String,
-    /// The node.
+    /// Node ID.
     pub node_id: u64,
 }
 
 type Outcome = Result<(), StartFailed>;
 
-/// Runs a node until `stop` is done or it fails; tells `ready` once when it serves.
+/// Runs a node until `stop` completes or the node fails. Calls `ready` when it starts serving.
 pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: impl FnOnce(&Ready)) -> Outcome {
     let data = &config.node.data;
     let _lock = lock(data)?;
@@ -101,10 +100,10 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
     let (http_stop, http_stopped) = oneshot::channel::<()>();
     let serving = listener.map(|listener| {
         let stop = async {
-            // An error means that whoever would stop it has gone.
+            // A dropped sender is also a stop signal.
             let _ = http_stopped.await;
         };
-        // Nobody listens on loopback but this machine.
+        // Loopback traffic stays on this machine and needs no TLS.
         let tls = config.tls.clone().filter(|_| config.http.is_some_and(|at| !at.ip().is_loopback()));
         let authenticate = config.node.authenticate && tls.is_some();
         let door = HttpDoor { tls, authenticate, principals: config.node.security.principals.clone() };
@@ -112,7 +111,7 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
     });
     let (ended, mut end) = oneshot::channel();
     let joining = std::thread::Builder::new().name("join".into()).spawn(move || {
-        // Nobody listens only if the control thread is gone, and the process with it.
+        // The receiver is dropped only if the control thread is gone and the process is exiting.
         let _ = ended.send(outcome(cores.join()));
     });
     joining.map_err(|e| StartFailed::new("cannot start a thread", e, "raise the limit of threads (ulimit -u)"))?;
@@ -121,13 +120,13 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
     resolving.abort();
     drop(http_stop);
     if let Some(serving) = serving {
-        // Whoever still reads metrics of a node that has ended is cut off.
+        // Requests that outlast the grace period are abandoned.
         let _ = tokio::time::timeout(HTTP_WITHIN, serving).await;
     }
     outcome
 }
 
-/// Follows the node from its start to its end.
+/// Supervises the node: reports readiness, passes on the stop signal and waits for the cores to exit.
 async fn guide(
     config: &ServeConfig,
     shared: &Arc<Shared>,
@@ -166,7 +165,7 @@ async fn guide(
     end.await.unwrap_or_else(gone)
 }
 
-/// Takes the data directory for this process alone. The lock goes with the process, however it ends.
+/// Locks the data directory exclusively. The lock is released when the process exits or crashes.
 fn lock(data: &Path) -> Result<File, StartFailed> {
     let failed =
         |e: std::io::Error| StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check who may write there");
@@ -183,8 +182,7 @@ fn lock(data: &Path) -> Result<File, StartFailed> {
     }
 }
 
-/// Looks at the replicas of a node that does not run, and makes those that are `chosen`, by topic and partition, the only ones of their groups: see
-/// [`boot::recover`].
+/// Inspects the replicas of a stopped node and makes each one selected by `chosen` (topic, partition) the only member of its Raft group. See [`boot::recover`].
 pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Sync + 'static) -> Result<Vec<Left>, StartFailed> {
     let data = node.data.clone();
     let _lock = lock(&data)?;
@@ -200,7 +198,7 @@ pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Syn
     done.into_iter().next().map_or_else(|| Ok(Vec::new()), |core| core.map_err(failed)?)
 }
 
-/// Each core's end of the mesh, until it takes it.
+/// Mesh receivers; each core takes its own at startup.
 type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<Door>>>>>>>;
 
 fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, StartFailed> {
@@ -231,7 +229,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
         .map_err(|e| StartFailed::new("cannot start", e, "run `millpond doctor`, which looks at the machine and says what to mend"))
 }
 
-/// What came of all cores: the first failure that is not another's echo.
+/// Combines the results of all cores, preferring the first failure that was not caused by another core.
 fn outcome(cores: Vec<Result<Outcome, millpond_runtime::StartError>>) -> Outcome {
     let mut failures: Vec<StartFailed> = cores
         .into_iter()
@@ -244,18 +242,18 @@ fn outcome(cores: Vec<Result<Outcome, millpond_runtime::StartError>>) -> Outcome
     failures.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// Different at every start.
+/// Returns a random seed.
 fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::collections::hash_map::RandomState::new().build_hasher().finish()
 }
 
-/// What HTTP shows of the node.
+/// Node state for the HTTP endpoints.
 struct View {
     shared: Arc<Shared>,
     cores: usize,
     started_ms: i64,
-    /// Per core: what its last report said of its age, and when we first saw that.
+    /// Per core: the uptime in its latest report, and when that report was first seen.
     heard: Mutex<Vec<(u64, Instant)>>,
 }
 
@@ -279,7 +277,7 @@ impl NodeView for View {
                 *last = (snapshot.up_ns, now);
             }
         }
-        // Recovery takes as long as it takes, and says so itself.
+        // The liveness timeout applies only while serving: recovery can take arbitrarily long and is reported separately.
         if !matches!(self.shared.stage(), Stage::Serving { .. }) {
             heard.iter_mut().for_each(|last| last.1 = now);
         }

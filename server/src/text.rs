@@ -1,20 +1,20 @@
-//! Text of clients, made safe for terminals and logs.
+//! Escaping of client-supplied text for terminals and logs.
 
 use std::borrow::Cow;
 
-/// Text with its control characters escaped, line ends and tabs excepted: they could change what a terminal shows, or what it does.
+/// Escapes control characters other than newline and tab, so that the text cannot manipulate a terminal.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_harmful(c) && c != '\n' && c != '\t')
 }
 
-/// The same for a name, which has no line ends or tabs either.
+/// Like `printable`, but also escapes newlines and tabs.
 #[must_use]
 pub fn printable_name(name: &str) -> Cow<'_, str> {
     escaped(name, is_harmful)
 }
 
-/// Control characters, and those that change the direction of text or take no room.
+/// Returns whether `c` is a control, bidirectional or zero-width character.
 fn is_harmful(c: char) -> bool {
     let is_format = matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
     c.is_control() || is_format

@@ -1,5 +1,6 @@
-//! A handful of the rounds of `millpond bench crash`, where a real server is killed under load, and a short `millpond bench chaos`, where that and more is
-//! done to three of them: nothing acknowledged is lost. `make crash-test N=500` and `make chaos-test D=10m` run as much as one likes.
+//! Short runs of `millpond bench crash` (kills a server under load) and `millpond bench chaos` (injects faults into three nodes). No acknowledged record may be lost.
+//!
+//! For longer runs, use `make crash-test N=500` and `make chaos-test D=10m`.
 #![expect(clippy::disallowed_methods, reason = "real files of a real process")]
 
 use millpond_bench::{
@@ -16,10 +17,10 @@ use std::{
 const ROUNDS: usize = 6;
 const CHAOS: Duration = Duration::from_secs(12);
 
-/// One at a time: each keeps the machine busy.
+/// Serializes the tests, since each saturates the machine.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Every file of ours below `dir`, as `millpond inspect` tells it.
+/// Collects the `millpond inspect` output of every journal and segment file under `dir`.
 fn inspect(dir: &Path, told: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(dir).expect("a directory of the server").map(|entry| entry.expect("an entry of it").path()) {
         if entry.is_dir() {
@@ -32,7 +33,7 @@ fn inspect(dir: &Path, told: &mut Vec<(String, String)>) {
 }
 
 #[test]
-fn three_nodes_bear_what_happens_to_their_processes() {
+fn three_nodes_tolerate_process_faults() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let chaos = ChaosArgs {
@@ -72,7 +73,7 @@ fn kills_under_load_lose_nothing() {
     let common = Common { servers: Vec::new(), json: false, quiet: true };
     let done = millpond_bench::run(&BenchArgs { scenario: Scenario::Crash(crash) }, &common);
     if let Err(error) = done {
-        // What is left is needed to find out why.
+        // Keep the data for debugging.
         panic!("{error:#}; {} is kept", dir.keep().display());
     }
     let mut told = Vec::new();

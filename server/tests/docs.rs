@@ -1,4 +1,4 @@
-//! What the documents name exists: files in backquotes, links to files, `make` targets, metrics and alerts.
+//! Checks that the files, links, `make` targets, metrics and alerts named in the documentation exist.
 #![expect(clippy::disallowed_methods, reason = "it reads the documents")]
 
 use millpond::metrics::{self, CoreSnapshot, LagSnapshot, LedSnapshot, PeerSnapshot, QueueSnapshot, TopicSnapshot};
@@ -95,21 +95,21 @@ fn rendered() -> (BTreeSet<String>, BTreeSet<String>) {
     (names, labels.map(|(label, _)| label.to_owned()).collect())
 }
 
-/// Each whole word of a text that begins with this.
+/// Returns the words of `text` that start with `prefix`.
 fn words<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(move |word| word.starts_with(prefix))
 }
 
-/// What is between parentheses after each `by`, word by word.
+/// Returns the labels of all PromQL `by (...)` clauses.
 fn grouped_by(text: &str) -> impl Iterator<Item = &str> {
     text.split(" by (").skip(1).filter_map(|rest| rest.split(')').next()).flat_map(|list| list.split(", "))
 }
 
 #[test]
-fn what_dashboard_and_alerts_ask_for_is_what_a_node_renders() {
+fn dashboard_and_alerts_use_only_exported_metrics() {
     let (names, mut labels) = rendered();
-    // Prometheus gives these to whatever it scrapes.
+    // Prometheus adds these labels to every scraped series.
     labels.extend(["job", "instance"].map(str::to_owned));
     let dashboard: serde_json::Value = serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
@@ -130,7 +130,7 @@ fn what_dashboard_and_alerts_ask_for_is_what_a_node_renders() {
 }
 
 #[test]
-fn a_dashboard_leaves_the_data_source_to_whoever_imports_it() {
+fn dashboard_uses_a_data_source_variable() {
     let dashboard: serde_json::Value = serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
     let mut ids = BTreeSet::new();

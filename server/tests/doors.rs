@@ -1,14 +1,12 @@
-//! A crate is a room, a dependency is a door. This test holds the plan of the house: which rooms there are, which of them
-//! know which, and which rooms may touch the world by means that everybody else has to ask the runtime for.
+//! Checks the workspace architecture: which crates exist, which depend on which, and which may use I/O, threading and randomness libraries directly instead of through the runtime trait.
 //!
-//! A new door is a decision: it gets its line here together with a page in `docs/decisions/`.
+//! A new dependency needs a line here and a decision record in `docs/decisions/`.
 #![expect(clippy::disallowed_methods, reason = "it reads the manifests")]
 
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A room, the rooms that it knows, and those that its tests and benchmarks know besides. A room knows only rooms above it in
-/// this list, so that there are no circles.
+/// Each crate with its workspace dependencies and its additional dev-dependencies. A crate may depend only on crates listed before it, which rules out cycles.
 const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("millpond-runtime", &[], &[]),
     ("millpond-batch", &[], &[]),
@@ -16,7 +14,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("millpond-raft", &["millpond-batch", "millpond-log", "millpond-runtime"], &[]),
     ("millpond-wire", &["millpond-batch"], &[]),
     ("millpond-client", &["millpond-batch", "millpond-wire"], &[]),
-    // The harness sees a server as its clients do, and the disk without any of our code between.
+    // The benchmark harness accesses a server as a client does, and the disk directly.
     ("millpond-bench", &["millpond-batch", "millpond-client", "millpond-wire"], &["millpond-log", "millpond-runtime"]),
     (
         "millpond",
@@ -25,7 +23,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ),
 ];
 
-/// What touches the world, and the rooms that may.
+/// External crates with side effects, and the workspace crates allowed to depend on them.
 const WORLD: &[(&str, &[&str])] = &[
     ("async-task", &["millpond-runtime"]),
     ("crossbeam", &["millpond-runtime"]),
@@ -36,8 +34,8 @@ const WORLD: &[(&str, &[&str])] = &[
     ("socket2", &["millpond-runtime"]),
     ("memmap2", &["millpond-log"]),
     ("rand", &["millpond-bench", "millpond-client", "millpond-runtime"]),
-    // Elsewhere its `sync` alone is used, which needs no runtime: clippy.toml refuses the rest.
-    // Its `SystemRandom`: secrets must not follow from a seed.
+    // `ring` provides `SystemRandom`: secrets must not be derived from a seed.
+    // Code on the cores uses only `tokio::sync`, which needs no runtime; clippy.toml forbids the rest.
     ("ring", &["millpond", "millpond-client"]),
     ("tokio", &["millpond", "millpond-bench", "millpond-client", "millpond-log", "millpond-raft", "millpond-runtime"]),
     // HTTP, on the control thread.
@@ -46,7 +44,7 @@ const WORLD: &[(&str, &[&str])] = &[
     ("axum", &["millpond"]),
     ("prometheus-client", &["millpond"]),
     ("clap", &["millpond", "millpond-bench"]),
-    // By other names: nobody.
+    // Alternatives to the crates above are not allowed anywhere.
     ("async-io", &[]),
     ("async-std", &[]),
     ("fastrand", &[]),
@@ -63,21 +61,21 @@ const WORLD: &[(&str, &[&str])] = &[
     ("tokio-uring", &[]),
 ];
 
-/// The rooms as Cargo sees them.
+/// Returns the workspace crates from Cargo's metadata.
 fn rooms() -> Vec<Package> {
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
     let metadata = MetadataCommand::new().manifest_path(manifest).no_deps().exec().expect("cargo reads the workspace");
     metadata.packages.into_iter().filter(|package| metadata.workspace_members.contains(&package.id)).collect()
 }
 
-/// The names of a room's dependencies, in tests and benchmarks alone or otherwise.
+/// Returns the names of a crate's dev-dependencies if `in_tests`, otherwise of its other dependencies.
 fn doors(room: &Package, in_tests: bool) -> BTreeSet<&str> {
     let wanted = |kind| (kind == DependencyKind::Development) == in_tests;
     room.dependencies.iter().filter(|door| wanted(door.kind)).map(|door| door.name.as_str()).collect()
 }
 
 #[test]
-fn the_plan_has_no_circles() {
+fn dependency_list_has_no_cycles() {
     for (n, (room, known, known_in_tests)) in ROOMS.iter().enumerate() {
         for door in known.iter().chain(*known_in_tests) {
             assert!(ROOMS[..n].iter().any(|(above, ..)| above == door), "{room} knows {door}, which is not above it");
@@ -86,7 +84,7 @@ fn the_plan_has_no_circles() {
 }
 
 #[test]
-fn rooms_know_those_that_the_plan_says() {
+fn workspace_dependencies_match_the_list() {
     let found = rooms();
     let names: BTreeSet<&str> = found.iter().map(|room| room.name.as_str()).collect();
     assert_eq!(names, ROOMS.iter().map(|(room, ..)| *room).collect(), "the rooms of the workspace");
@@ -100,7 +98,7 @@ fn rooms_know_those_that_the_plan_says() {
 }
 
 #[test]
-fn the_world_is_touched_where_the_plan_says() {
+fn restricted_crates_are_used_only_where_allowed() {
     let found = rooms();
     let mut touched: BTreeMap<&str, BTreeSet<&str>> = WORLD.iter().map(|(what, _)| (*what, BTreeSet::new())).collect();
     for room in &found {
@@ -116,7 +114,7 @@ fn the_world_is_touched_where_the_plan_says() {
 }
 
 #[test]
-fn every_room_says_what_it_is_and_takes_versions_from_the_workspace() {
+fn every_crate_has_a_description_and_inherits_versions_and_lints() {
     for room in rooms() {
         assert!(room.description.as_deref().is_some_and(|text| text.ends_with('.')), "{} has no description", room.name);
         let text = std::fs::read_to_string(&room.manifest_path).expect("its manifest");

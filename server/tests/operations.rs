@@ -1,5 +1,4 @@
-//! Short runs of `millpond bench moves` and `millpond bench groups`: what is done to clusters in use, and many groups. Figures are not looked at; that nothing
-//! is lost, and no request fails, is.
+//! Short runs of `millpond bench moves` (operations on a live cluster) and `millpond bench groups` (many Raft groups). They check for data loss and failed requests, not performance.
 
 use millpond_bench::{
     BenchArgs, Common,
@@ -10,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-/// One at a time: each keeps the machine busy.
+/// Serializes the tests, since each saturates the machine.
 static TURN: Mutex<()> = Mutex::new(());
 const CALM: Duration = Duration::from_millis(500);
 
@@ -22,7 +21,7 @@ fn run(scenario: Scenario, dir: tempfile::TempDir) {
 }
 
 #[test]
-fn nodes_are_restarted_and_come_and_go_and_nothing_is_lost() {
+fn restarts_and_membership_changes_lose_no_data() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let moves = MovesArgs {
@@ -42,7 +41,7 @@ fn nodes_are_restarted_and_come_and_go_and_nothing_is_lost() {
 }
 
 #[test]
-fn many_groups_take_a_load_and_bear_the_loss_of_a_node() {
+fn many_groups_under_load_tolerate_a_node_failure() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let groups = GroupsArgs {

@@ -11,9 +11,9 @@ use std::{
     process::Command,
 };
 
-/// All commands together may take so long, in seconds.
+/// Timeout for all commands together, in seconds.
 const WITHIN: &str = "400";
-/// The ports that the README names, and the one that all of them are counted from.
+/// Ports used in the README. They are remapped relative to the first.
 const PORTS: [u16; 4] = [7400, 7480, 7500, 7600];
 /// From the first port of the README to the last one that is used: HTTP of the third node.
 const PORTS_COUNT: u16 = 281;
@@ -55,7 +55,7 @@ fn commands_of_the_readme_work_in_order() {
     let readme = fs::read_to_string(root().join("README.md")).expect("a README");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let bin = checkout(dir.path());
-    // Other tests, and servers of whoever runs them, may use the README's own ports.
+    // The README's ports may be in use by other tests or by a local server.
     let first = ports::free_ports(PORTS_COUNT);
     let moved = |text: String, port: &u16| text.replace(&port.to_string(), &(first + port - PORTS[0]).to_string());
     let script = PORTS.iter().fold(commands(&readme), moved);

@@ -1,11 +1,10 @@
-//! The file `age` of the data directory: how often the node has counted its disk up, see [`crate::catalog::Age`], and whether its journals have begun.
+//! The `age` file of the data directory: the disk generation, and whether the journals have been initialized.
 //!
 //! ```text
 //!   0  8  magic "MPAGE\0\0\0"    8  8  count    16  4  begun 0 or 1    20  4  CRC-32C of bytes 0 to 20, then zeros to 4096
 //! ```
 //!
-//! All little-endian. It is replaced as a whole ([`super::block`]). Without it the count is 0: a node that has never counted, or one that the cluster
-//! refuses if it knows better.
+//! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]). A missing file means generation 0; the cluster rejects the node if it has recorded a higher one.
 
 use super::block;
 use crate::node::shared::StartFailed;
@@ -17,16 +16,16 @@ const NAME: &str = "age";
 const MAGIC: &[u8; 8] = b"MPAGE\0\0\0";
 const HEAD_BYTES: usize = 20;
 
-/// What the file says.
+/// Contents of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counted {
-    /// How often the disk was counted up.
+    /// The disk generation.
     pub(super) count: u64,
-    /// The catalog's log has been on it: if it is not there, it was lost.
+    /// Whether the metadata log has existed on this disk, so that its absence means data loss.
     pub(super) begun: bool,
 }
 
-/// Whether these bytes are meant to be such a file.
+/// Whether `bytes` start with this file's magic number.
 #[must_use]
 pub fn is_it(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
@@ -56,12 +55,12 @@ fn decode(bytes: &[u8]) -> Result<Counted, String> {
     Ok(Counted { count, begun: begun != 0 })
 }
 
-/// Counts the disk up by one, and says what it has come to once that is on stable media.
+/// Increments the disk generation and returns the new contents once they are durable.
 pub(super) async fn count_up<R: Rt>(rt: &R, data: &Path) -> Result<Counted, StartFailed> {
     change(rt, data, |before| Some(Counted { count: before.count.checked_add(1)?, ..before })).await
 }
 
-/// Notes that the journals have begun.
+/// Records that the journals have been initialized.
 pub(super) async fn begin<R: Rt>(rt: &R, data: &Path) -> Result<Counted, StartFailed> {
     change(rt, data, |before| Some(Counted { begun: true, ..before })).await
 }
@@ -98,10 +97,10 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_was_told_is_never_told_again() {
+    fn returned_generation_is_never_reused() {
         for_seeds(100, |seed| {
             let sim = Sim::new(seed);
-            // The name of the directory is the node's own business.
+            // Syncing the data directory's own entry is the caller's job.
             assert_eq!(counted(&sim), 1);
             let synced = sim.block_on(NODE, |rt| async move { rt.sync_dir(Path::new("/")).await });
             synced.expect("it runs to its end").expect("synced");
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told() {
+    fn corruption_is_detected() {
         let counted = Counted { count: 7, begun: true };
         let good = encode(counted);
         assert_eq!(decode(&good), Ok(counted));

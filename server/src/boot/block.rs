@@ -1,16 +1,15 @@
-//! A small file that is one block and is replaced as a whole: written beside, synced, renamed, and the directory synced. So it says what it said before, or what it was to
-//! say, wherever the power goes.
+//! Atomic replacement of single-block files: write a temporary file, sync it, rename it and sync the directory. After a power cut the file has either its old or its new contents.
 
 use bytes::BufMut;
 use millpond_runtime::{File as _, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
 use std::{io, path::Path};
 
-/// What such a file is called while it is written beside the one that it replaces.
+/// Returns the name of the temporary file.
 pub(super) fn name_new(name: &str) -> String {
     format!("{name}.new")
 }
 
-/// Its bytes; none if there is no such file. What is wrong with them is for the caller to find.
+/// Reads the file without validating it; `None` if it does not exist.
 pub(super) async fn read<R: Rt>(rt: &R, path: &Path) -> Result<Option<Vec<u8>>, IoError> {
     let file = match rt.open(path, Open::Read).await {
         Ok(file) => file,
@@ -22,7 +21,7 @@ pub(super) async fn read<R: Rt>(rt: &R, path: &Path) -> Result<Option<Vec<u8>>, 
     Ok(Some(bytes))
 }
 
-/// Has it consist of these bytes, at most a block, and zeros. They are on stable media when this returns.
+/// Atomically replaces the file with `bytes`, at most one block, padded with zeros. The contents are durable on return.
 pub(super) async fn replace<R: Rt>(rt: &R, dir: &Path, name: &str, mut bytes: Vec<u8>) -> Result<(), IoError> {
     assert!(bytes.len() <= BLOCK_BYTES, "{} bytes of {name} are more than a block", bytes.len());
     bytes.put_bytes(0, BLOCK_BYTES - bytes.len());

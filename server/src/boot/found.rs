@@ -1,11 +1,8 @@
-//! The first start of a node that begins a cluster.
+//! Safety check at the first start of a node that bootstraps a cluster.
 //!
-//! An empty data directory may also be that of a node that has lost its disk. Started with its old command line, the founder of a
-//! cluster would begin a second one at the old address, and acknowledge records that the real cluster never has.
+//! An empty data directory may also mean a lost disk. Restarted with its old command line, a cluster's founder would bootstrap a second cluster at the same address and acknowledge records that the real cluster never gets.
 //!
-//! The other nodes of that cluster try to connect every 100 ms while they are refused, and every two seconds while nothing answers. So a founder opens its ports first, tells clients to retry for
-//! [`WATCH`], and refuses to start if a node of another cluster has asked for a member at its address meanwhile. What it has
-//! written until then is not a cluster yet: the next start watches again. A node that comes back under another address is not noticed.
+//! The peers of the old cluster reconnect every 100 ms when refused, and every two seconds when they get no response. So a founder opens its ports, returns retriable errors to clients for [`WATCH`], and fails to start if a node of another cluster expects a member at its address in that time. Until the check passes, every start repeats it. A node that returns with a different address is not detected.
 
 use super::age;
 use crate::node::{
@@ -17,17 +14,17 @@ use std::{rc::Rc, time::Duration};
 
 /// How long a founder waits for nodes of another cluster on loopback, where a closed port refuses at once.
 const WATCH_LOOPBACK: Duration = Duration::from_millis(350);
-/// The same elsewhere: longer than a node waits for an address that does not answer.
+/// The wait on other interfaces; longer than a peer's connect timeout.
 const WATCH: Duration = Duration::from_millis(2_500);
 
 impl<R: Rt> Core<R> {
-    /// Whether this start may begin a cluster that another one would mistake for its member. `begun` if the node has served before.
+    /// Whether this start must check for an existing cluster. `initialized` is true if the node has served before.
     pub(super) fn must_watch(&self, begun: bool) -> bool {
         // The system chooses port 0: no other node can expect a member there.
         !begun && self.is_founder() && !self.config.new_cluster && self.config.listen.port() != 0
     }
 
-    /// Core 0: has all cores refuse clients for now, who then retry, or serve them again.
+    /// Makes all cores return retriable errors to clients, or resume serving them. Core 0 only.
     pub(super) async fn hold_clients(self: &Rc<Self>, hold: bool) {
         for core in self.core_ids() {
             // A core that has stopped serves no clients.
@@ -35,7 +32,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Core 0, once all ports are open: returns if this node is the first of its cluster, as far as that can be known.
+    /// Waits for contact from an existing cluster and fails if there is any. Runs on core 0 once all ports are open.
     pub(super) async fn watch(self: &Rc<Self>) -> Result<(), StartFailed> {
         self.rt.sleep(if self.config.listen.ip().is_loopback() { WATCH_LOOPBACK } else { WATCH }).await;
         if let Some(Sought { cluster, from, to, peer }) = self.shared.sought() {

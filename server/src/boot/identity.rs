@@ -1,12 +1,11 @@
-//! Who the node is: the file `node` of the data directory, one block, written at the first start and when homes are added.
+//! Node identity: the single-block `node` file of the data directory, written at the first start and when log directories are added.
 //!
 //! ```text
 //!   0  8  magic "MPNODE\0\0"     8  4  version 1     12  2  homes     14  2  zero
 //!  16  8  cluster id           24  8  node id       32  4  CRC-32C of bytes 0 to 32, then zeros to 4096
 //! ```
 //!
-//! All little-endian. It is replaced as a whole ([`super::block`]); so a home exists only if
-//! the file says so. A directory with homes and without this file is refused: a new identity would orphan its records.
+//! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]), and a log directory exists only if the file counts it. A data directory with log directories but without this file is rejected: a new identity would orphan its records.
 
 use super::block;
 use crate::{
@@ -25,16 +24,16 @@ const NAME: &str = "node";
 const MAGIC: &[u8; 8] = b"MPNODE\0\0";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 32;
-/// Most homes of a node.
+/// Maximum log directories per node.
 pub const HOMES_MAX: u16 = 1_024;
 
-/// The directory of a home.
+/// Returns the name of a log directory.
 #[must_use]
 pub fn home_name(home: u16) -> String {
     format!("core-{home:02}")
 }
 
-/// The bytes of the file.
+/// Encodes the identity file.
 #[must_use]
 pub fn encode(identity: Identity) -> Vec<u8> {
     let mut out = Vec::with_capacity(BLOCK_BYTES);
@@ -49,13 +48,13 @@ pub fn encode(identity: Identity) -> Vec<u8> {
     out
 }
 
-/// Whether these bytes are meant to be such a file.
+/// Whether `bytes` start with this file's magic number.
 #[must_use]
 pub fn is_it(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-/// Reads the bytes of the file, or says what is wrong with them.
+/// Decodes and validates the identity file.
 pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
     let read = || {
         let mut reader = Reader::new(bytes);
@@ -78,8 +77,9 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
     Ok(Identity { cluster_id, node_id, homes })
 }
 
-/// Reads who the node is; decides it at the first start, or has the cluster that it is to be a part of say it (`joined` is what that has said); and
-/// adds homes where there are more cores than homes.
+/// Loads the node's identity, or creates it at the first start.
+///
+/// A joining node gets its identity from the cluster, whose response is stored in `joined`. Log directories are added if there are more cores than directories.
 pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined: &mut Option<JoinReply>) -> Result<Identity, StartFailed> {
     let data = &config.data;
     let failed = |e: IoError| {
@@ -113,7 +113,7 @@ pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined:
     Ok(identity)
 }
 
-/// Who a node is that has not been anybody yet.
+/// Creates the identity of a new node by bootstrapping or joining a cluster.
 async fn begin<R: Rt>(rt: &R, config: &NodeConfig, cores: u16, joined: &mut Option<JoinReply>) -> Result<Identity, StartFailed> {
     if config.join.is_empty() {
         // 0 stands for "no cluster" elsewhere.
@@ -129,13 +129,13 @@ async fn begin<R: Rt>(rt: &R, config: &NodeConfig, cores: u16, joined: &mut Opti
     Ok(identity)
 }
 
-/// The file that says which node a data directory belongs to. It is missing until the first start.
+/// Returns the path of the identity file, which is created at the first start.
 #[must_use]
 pub fn path(data: &Path) -> PathBuf {
     data.join(NAME)
 }
 
-/// Reads who the node is, if it is anybody.
+/// Reads the node's identity; `None` if the file does not exist.
 pub(super) async fn read<R: Rt>(rt: &R, data: &Path) -> Result<Option<Identity>, StartFailed> {
     let path = data.join(NAME);
     let failed = |why: String| {

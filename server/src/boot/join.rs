@@ -1,8 +1,6 @@
-//! How a node becomes a part of a cluster, and how it says where it is to be found.
+//! Joining a cluster and registering the node's address.
 //!
-//! A node that has no identity yet and is told of a cluster asks one of its nodes, any of them: the leader of the meta group gives it an id and a replica of the
-//! meta group, which is all that it needs to begin. From then on it says where it is at each start. Until it knows what its cluster knows, clients are told to come
-//! later.
+//! A node without an identity contacts any seed node. The leader of the meta group assigns it an id and a replica of the meta group, which is all it needs to start. After that it registers its address at every start. Clients get a retriable error until it has caught up on metadata.
 
 use crate::{
     catalog::{AGES_EVERY, Age, META_GROUP, Node, NodeState},
@@ -21,16 +19,16 @@ use millpond_wire::{
 };
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
-/// One try to ask a node takes at most this long.
+/// Timeout of one join request.
 const ASK_MAX: Duration = Duration::from_secs(25);
-/// After all have been asked in vain they are asked again this much later.
+/// Delay before retrying after all seed nodes have failed.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// How often all are asked.
+/// Maximum attempts per seed node.
 const ROUNDS: usize = 60;
-/// A node serves after so long, though it could not make sure of what its cluster knows.
+/// Time after which startup continues even if the node has not caught up on metadata.
 pub(super) const LEARN_MAX: Duration = Duration::from_secs(10);
 
-/// A node, as it is sent.
+/// Converts a node to its wire format.
 #[must_use]
 pub fn to_wire(id: u64, node: &Node) -> NodeInfo {
     NodeInfo {
@@ -52,7 +50,7 @@ pub fn to_wire(id: u64, node: &Node) -> NodeInfo {
     }
 }
 
-/// A node that was sent. Its replica of the meta group and what it is to do it cannot say.
+/// Parses a node from its wire format. The sender cannot set its meta replica or state.
 pub fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
     let bad = |what: &str| Failure::new(Code::BadRequest, format!("a node with {what}"), "report this as a bug");
     let port = |port: &u32| u16::try_from(*port).map_err(|_| bad("a port that cannot be"));
@@ -74,7 +72,7 @@ pub fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
     })
 }
 
-/// Where this node will listen, as far as that is known before it does. Its disk has no age yet: one that has said its age once has begun, and need not ask.
+/// Describes this node with the ports it expects to bind. The disk generation is 0: a node that has registered one is initialized and does not join again.
 fn guess(config: &NodeConfig, identity: Option<Identity>, cores: usize) -> NodeInfo {
     let base = u32::from(config.listen.port());
     let port = |core: u32| if base == 0 { 0 } else { (base + 1 + core).min(u32::from(u16::MAX)) };
@@ -92,7 +90,7 @@ fn guess(config: &NodeConfig, identity: Option<Identity>, cores: usize) -> NodeI
     }
 }
 
-/// Asks the nodes that this one was told of until one answers.
+/// Sends a join request to the seed nodes until one accepts it.
 pub(super) async fn ask<R: Rt>(rt: &R, config: &NodeConfig, identity: Option<Identity>, cores: usize) -> Result<JoinReply, StartFailed> {
     let request = JoinCluster {
         is_forwarded: false,
@@ -127,7 +125,7 @@ enum Failed {
     ForGood(Failure),
 }
 
-/// Opens a connection of the native protocol for requests about the cluster: the answer to its greeting, both directions, and what was received beyond that answer.
+/// Opens a native connection for cluster requests. Returns the handshake response, both halves and any bytes received after the response.
 pub(super) async fn open_native<R: Rt>(
     rt: &R,
     at: SocketAddr,
@@ -154,13 +152,13 @@ async fn ask_one<R: Rt>(rt: &R, at: SocketAddr, request: &JoinCluster) -> Result
     frame.message().map_err(senseless)
 }
 
-/// Nodes of a reply that can be understood.
+/// Returns the valid nodes of a join response.
 pub(super) fn nodes_of(reply: &JoinReply) -> Vec<(u64, Node)> {
     reply.nodes.iter().filter_map(|node| Some((node.node_id, from_wire(node).ok()?))).collect()
 }
 
 impl<R: Rt> Core<R> {
-    /// A node wants to be a part of the cluster, or says where it is. Refused where another node leads the meta group.
+    /// Handles a node's request to join or to register its address. Only the leader of the meta group can apply it.
     pub async fn join(self: &Rc<Self>, request: JoinCluster) -> Result<JoinReply, Failure> {
         let cluster = self.identity.cluster();
         if !request.cluster_id.is_empty() && request.cluster_id != cluster {
@@ -178,7 +176,7 @@ impl<R: Rt> Core<R> {
         if let Some(id) = me
             && self.catalog.borrow().node(id).is_some_and(|known| node.age.may_be(known.age))
         {
-            // Without a majority the catalog cannot take it in; connected to it, there may be one.
+            // The catalog cannot record the address without a quorum; connecting to this peer may form one.
             self.shared.addresses.note(id, node.clone());
         }
         let change = match request.replaces {
@@ -189,7 +187,7 @@ impl<R: Rt> Core<R> {
             }
         };
         let done = match self.change(change).await {
-            // A member with a new address may not know that of the leader, nor the leader its: they reach each other through this node.
+            // After an address change, the member and the leader may not know each other's address, so forward the request.
             Err(failure) if failure.code() == Code::NotOwner && failure.node_id != 0 && me.is_some() && !request.is_forwarded => {
                 let forwarded = JoinCluster { is_forwarded: true, ..request };
                 return self.ask_node(NodeId(failure.node_id), Kind::Join, &forwarded).await;
@@ -207,7 +205,7 @@ impl<R: Rt> Core<R> {
         Ok(JoinReply { cluster_id: self.identity.cluster_id, node_id: done.node, meta_replica, meta_first, nodes, homes })
     }
 
-    /// Refuses to have a node replaced that is heard from.
+    /// Rejects the replacement of a node that is still reachable.
     fn check_lost(&self, node: u64) -> Result<(), Failure> {
         if node != self.identity.node_id && !self.drivers.values().any(|driver| driver.hears(NodeId(node))) {
             return Ok(());
@@ -218,13 +216,13 @@ impl<R: Rt> Core<R> {
         Err(Failure::new(Code::InvalidArgument, format!("node {node} is up, and only a lost one is replaced"), advice))
     }
 
-    /// Says where this node is, and returns once it knows what its cluster knows, or cannot make sure of it for long.
+    /// Registers this node's address and catches up on metadata, retrying until that succeeds, is rejected or the node stops.
     pub(super) async fn introduce(self: &Rc<Self>, port: u16, ports: &[u16]) -> Result<(), StartFailed> {
         let node = self.own_node(port, ports);
         if !self.is_member() {
             let told = self.change(Change::Node(Some(self.identity.node_id), node)).await;
             if told.as_ref().is_err_and(|failure| failure.code() == Code::DiskFull) {
-                // Its records can be read, and `grow_older` registers the node again and again.
+                // Reads still work, and `spawn_generation_updates` retries the registration periodically.
                 tracing::warn!("the catalog does not have this node's current address yet: the disk is full");
                 return Ok(());
             }
@@ -278,7 +276,7 @@ impl<R: Rt> Core<R> {
         Ok(())
     }
 
-    /// Counts up the age of the disk every so often and has the cluster remember it, for as long as the node runs; on core 0.
+    /// Spawns the task that periodically increments the disk generation and registers it with the cluster. Core 0 only.
     pub(super) fn grow_older(self: &Rc<Self>, port: u16, ports: &[u16]) {
         let (core, ports) = (Rc::clone(self), ports.to_vec());
         self.rt.spawn("grow older", Share::Background, async move {
@@ -291,7 +289,7 @@ impl<R: Rt> Core<R> {
                         continue;
                     }
                 }
-                // Whoever cannot be told now is told of the next one.
+                // After a failure, the next generation is registered instead.
                 if let Err(failure) = core.say_where(&core.own_node(port, &ports)).await {
                     tracing::debug!(failure = failure.message, "the cluster cannot be told how old the disk is");
                 }
@@ -299,7 +297,7 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    /// Has the leader of the catalog know where this node is, and how old its disk.
+    /// Sends this node's address and disk generation to the leader of the meta group.
     async fn say_where(self: &Rc<Self>, node: &Node) -> Result<(), Failure> {
         let me = self.identity.node_id;
         match self.change(Change::Node(Some(me), node.clone())).await {
@@ -312,8 +310,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Says where this node is to the leader of the meta group; if that is not known here (0), to whoever knows it: a node that was taken out hears from no
-    /// leader any more.
+    /// Registers with `leader` or, if it is unknown (0), through any peer: a removed node is no longer contacted by a leader.
     async fn introduce_to(self: &Rc<Self>, leader: u64, request: &JoinCluster) -> Result<(), Failure> {
         let mut asked: Vec<NodeId> = if leader == 0 { self.cluster.others() } else { vec![NodeId(leader)] };
         let mut last = crate::node::not_owner(None);
@@ -332,15 +329,15 @@ impl<R: Rt> Core<R> {
         Err(last)
     }
 
-    /// Has clients told to come later until this node knows what its cluster knows; on all cores.
+    /// Makes all cores return retriable errors to clients until this node has caught up on metadata.
     pub(super) async fn learn_first(self: &Rc<Self>) {
         for core in self.core_ids() {
-            // A core that is lost needs no telling.
+            // Ignore cores that have stopped.
             let _ = self.at(core, |core| async move { core.set_learning(core.is_member()) }).await;
         }
     }
 
-    /// The catalog's own replica, for the first time: as the cluster has said.
+    /// Creates the local replica of the meta group from a join response.
     pub(super) fn begin_meta(&self, reply: &JoinReply) -> Result<(), StartFailed> {
         let failed = |why: String| StartFailed::new("cannot begin the replica of the catalog", why, "report this as a bug");
         let driver = self.drivers.get(&crate::catalog::Home(0)).ok_or_else(|| failed("home 0 is not here".into()))?;

@@ -1,4 +1,4 @@
-//! Reading internal topics back at the start: every committed record, in order.
+//! Replays the committed records of internal topics, in order, to load their state.
 
 use crate::{
     catalog::OFFSETS,
@@ -14,7 +14,7 @@ use std::rc::Rc;
 /// Read at a time, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Gives every committed record of a group with a key to `apply`. Where the group ended then.
+/// Passes every committed keyed record of a group to `apply`. Returns the high watermark that was reached.
 pub async fn keyed<R: Rt>(
     rt: &R,
     log: &Log<R>,
@@ -26,7 +26,7 @@ pub async fn keyed<R: Rt>(
     Ok(state.high_watermark)
 }
 
-/// The same from an offset on, up to another.
+/// Passes the keyed records in an offset range to `apply`.
 pub async fn keyed_from<R: Rt>(
     rt: &R,
     log: &Log<R>,
@@ -48,7 +48,7 @@ pub async fn keyed_from<R: Rt>(
             }
         }
         if read.next <= next {
-            // Nothing but what compaction has removed is left up to the end.
+            // Compaction has removed all remaining records in the range.
             break;
         }
         next = read.next;
@@ -57,8 +57,7 @@ pub async fn keyed_from<R: Rt>(
     Ok(())
 }
 
-/// Loads the positions whose partitions of `__consumer_offsets` are alone here, and starts looking after groups. Those of replicas are loaded
-/// when this node leads them.
+/// Loads the coordinators of this core's unreplicated `__consumer_offsets` partitions and starts group maintenance. Replicated ones are loaded when this node becomes leader.
 pub(super) async fn positions<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
     let route = core.route(OFFSETS);
     for (number, place) in route.iter().flat_map(|route| route.places.iter().enumerate()) {
@@ -70,7 +69,7 @@ pub(super) async fn positions<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFail
     Ok(())
 }
 
-/// The groups of a partition of `__consumer_offsets`: those of Kafka's with the members that are written down, those of our own without.
+/// Loads the coordinator of a partition of `__consumer_offsets`. Kafka groups recover their persisted members; native groups have none.
 pub async fn coordinator<R: Rt>(core: &Core<R>, partition: &Partition<R>) -> Result<Coordinator, StartFailed> {
     let here = core.route(OFFSETS).map_or(1, |route| route.places.iter().filter(|place| place.here.is_some()).count());
     let mut coordinator = Coordinator::with_epochs_after(core.rt.rand() & EPOCHS_AFTER_MAX);

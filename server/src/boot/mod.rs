@@ -1,4 +1,4 @@
-//! The life of a core: what it does from its start until it ends, in order.
+//! Startup and shutdown sequence of a core.
 //!
 //! ```text
 //!   core 0                                              the others
@@ -16,11 +16,16 @@
 //!   ... Stage::Stopping: answer what was taken, wait until all cores have, close the homes
 //! ```
 //!
-//! A core that fails lets the others go: it asks for a stop, and its end of the mesh closes, so whoever waits for it hears.
+//! A failing core requests a shutdown and closes its end of the mesh, which unblocks the cores that wait for it.
 //!
-//! In reading order: [`block`] small files that are replaced · [`identity`] who the node is · [`age`] how old its disk is · [`join`] how it becomes a part of a cluster ·
-//! [`rejoin`] what `--join` means on a directory that was used before · [`load`] what
-//! is read back from internal topics · [`recover`] what is done while it does not run, where a majority is lost · [`report`] what the core tells about itself.
+//! - [`atomic_file`]: atomic replacement of small files
+//! - [`identity`]: node identity
+//! - [`disk_generation`]: disk generation
+//! - [`join`]: joining a cluster
+//! - [`rejoin`]: `--join` on a previously used data directory
+//! - [`load`]: loading internal topics
+//! - [`recover`]: offline recovery after quorum loss
+//! - [`report`]: per-core metrics
 
 pub mod age;
 mod block;
@@ -50,24 +55,24 @@ use millpond_runtime::{
 use millpond_wire::messages::{Failure, JoinReply};
 use std::{collections::BTreeMap, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
-/// How long requests that were taken may go on after a stop.
+/// Time allowed for in-flight requests at shutdown.
 const DRAIN_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a node that stops writes what has changed in its consumer groups.
+/// Time allowed for persisting consumer group changes at shutdown.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a node that stops hands over what it leads.
+/// Time allowed for leadership transfers at shutdown.
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
-/// What a core is given at its start.
+/// Startup arguments of a core.
 pub struct Start<R: Rt> {
-    /// What the node is asked to be.
+    /// Node configuration.
     pub config: Arc<NodeConfig>,
-    /// Where cores and control thread meet.
+    /// State shared by the cores and the control thread.
     pub shared: Arc<Shared>,
-    /// Calls of other cores.
+    /// Receiver of calls from other cores.
     pub calls: Receiver<Call<R>>,
-    /// The calls of every core, by number.
+    /// Senders to every core, indexed by core number.
     pub mesh: Vec<Sender<Call<R>>>,
     /// Time that this core has been busy, in ns.
     pub busy: fn(&R) -> Nanos,
@@ -95,7 +100,7 @@ async fn life<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
         core.grow_older(ports.all, &ports.own);
     }
     core.shared.reached(|stage| *stage == Stage::Stopping).await;
-    // Before other nodes lead, and once more when the last request is answered.
+    // Persist groups before transferring leadership, and again after the last request.
     core.write_groups(WRITE_WITHIN).await;
     core.leave(LEAVE_WITHIN).await;
     core.begin_stop();
@@ -106,25 +111,24 @@ async fn life<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
     close(&core).await
 }
 
-/// A core whose doors are open.
+/// A started core whose listeners are open.
 pub struct Begun<R: Rt> {
     /// The core.
     pub core: Rc<Core<R>>,
-    /// Its front.
+    /// The core's frontend.
     pub front: Rc<Front<R>>,
     ports: Ports,
-    /// The node begins a cluster, and has to make sure that it may.
+    /// Whether the node bootstraps a cluster and must first check for an existing one.
     watches: bool,
 }
 
-/// Starts a core, up to where its doors are open: what [`run`] begins with, and all that whoever throws bytes at a front needs. Nothing,
-/// if the node is asked to stop meanwhile.
+/// Starts a core and opens its listeners: the first part of [`run`], and all that fuzzing the frontend needs. Returns `None` if shutdown starts first.
 pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Begun<R>>, StartFailed> {
     let Start { config, shared, calls, mesh, busy } = start;
     let me = rt.core();
     let (mut joined, mut begun, mut watches) = (None, false, false);
     if me == CoreId(0) {
-        // A cluster may take its time to take it in.
+        // Joining a cluster can take a long time.
         let Some(identity) = shared.unless_stopping(identity::establish(&rt, &config, mesh.len(), &mut joined)).await.transpose()? else {
             shared.core_drained();
             return Ok(None);
@@ -166,7 +170,7 @@ pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Begun<R>>, St
     Ok(Some(Begun { core, front, ports, watches }))
 }
 
-/// Who the node is, or nothing if it is asked to stop before that is known.
+/// Waits for the node's identity. Returns `None` if shutdown starts first.
 async fn recovering(shared: &Shared) -> Option<Identity> {
     match shared.reached(|stage| *stage != Stage::Begun).await {
         Stage::Recovering(identity) | Stage::Serving { identity, .. } => Some(identity),
@@ -174,7 +178,7 @@ async fn recovering(shared: &Shared) -> Option<Identity> {
     }
 }
 
-/// Opens the homes of this core, one after the other.
+/// Opens this core's log directories sequentially.
 async fn open_homes<R: Rt>(rt: &R, config: &NodeConfig, identity: Identity, cores: usize) -> Result<BTreeMap<Home, Log<R>>, StartFailed> {
     let mut logs = BTreeMap::new();
     let here = (0..identity.homes).filter(|home| usize::from(*home) % cores == usize::from(rt.core().0));
@@ -205,14 +209,14 @@ async fn open_homes<R: Rt>(rt: &R, config: &NodeConfig, identity: Identity, core
     Ok(logs)
 }
 
-/// Core 0: says where the node is, and waits a while until it knows what its cluster knows. Whether the node still is to serve.
+/// Registers the node and waits a bounded time for it to catch up on metadata. Returns false if shutdown has started. Core 0 only.
 async fn introduce<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, StartFailed> {
     let (told, tell) = tokio::sync::oneshot::channel();
     let (here, at) = (Rc::clone(core), ports.clone());
     core.rt.spawn("introduce", Share::Serve, async move {
         let outcome = here.introduce(at.all, &at.own).await;
         if let Err(Err(failed)) = told.send(outcome) {
-            // Nobody waits any more.
+            // Startup is no longer waiting for the result.
             here.rt.halt(&failed.to_string());
         }
     });
@@ -226,13 +230,15 @@ async fn introduce<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, Sta
     }
 }
 
-/// Core 0: learns the catalog and has all cores know it. `joined` is what the cluster has said, if it was asked; `begun`, whether the catalog must be here.
+/// Loads the catalog and installs it on all cores. Core 0 only.
+///
+/// `joined` is the join response, if any. If `initialized` is set, the catalog must already exist.
 async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool) -> Result<(), StartFailed> {
     let began = core.rt.mono();
     let log =
         core.logs.get(&Home(0)).ok_or_else(|| StartFailed::new("cannot find the catalog", "home 0 is not here", "report this as a bug"))?;
     if log.state(META_GROUP).is_none() && begun {
-        // Made anew, it would be a replica that has forgotten what it promised, or a second cluster of the same name.
+        // Recreating it would yield a replica that has lost its votes and acknowledged entries, or a second cluster with the same id.
         let advice = "put the journals back, or start with an empty data directory and take this node out of its cluster (millpond node decommission)";
         return Err(StartFailed::new("cannot find the catalog", "this node had it, and its journals are gone", advice));
     }
@@ -240,7 +246,7 @@ async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool)
         let make = async { log.synced(log.create_group(META_GROUP, GroupConfig::from(&Catalog::meta_settings()))?).await };
         make.await.map_err(|e: LogError| StartFailed::new("cannot create the catalog", &e, e.advice()))?;
     } else if log.state(META_GROUP).is_none() {
-        // The last start ended before it had begun.
+        // First start, or the previous one ended before the replica was created.
         let reply = match joined {
             Some(reply) => reply,
             None => join::ask(&core.rt, &core.config, Some(core.identity), core.cores()).await?,
@@ -248,7 +254,7 @@ async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool)
         core.begin_meta(&reply)?;
         for id in core.core_ids() {
             let nodes = join::nodes_of(&reply);
-            // A core that is lost is missed below.
+            // A stopped core is detected below.
             let _ = core.at(id, move |core| async move { core.meet(nodes) }).await;
         }
     } else if log.is_replica(META_GROUP)
@@ -267,7 +273,7 @@ async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool)
             |e| StartFailed::new(format!("core {} cannot follow the catalog", id.0), e, "make room on the disk, or report this as a bug");
         installed.await.map_err(lost)?.map_err(failed)?;
     }
-    // What it follows from here on may be how things once were.
+    // The metadata applied from here on may still be stale.
     core.learn_first().await;
     core.meta_begins(end);
     if !core.is_member() {
@@ -286,7 +292,7 @@ async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool)
     Ok(())
 }
 
-/// Refuses what the catalog here is enough to tell: that the age of the disk was put back, and not the journals with it.
+/// Rejects a disk generation older than the local catalog's: the generation file was rolled back without the journals.
 fn not_put_back<R: Rt>(core: &Core<R>, catalog: &Catalog) -> Result<(), StartFailed> {
     let (node, age) = (core.identity.node_id, core.shared.age());
     match catalog.node(node).map(|node| node.age).filter(|known| !age.may_be(*known)) {
@@ -298,14 +304,14 @@ fn not_put_back<R: Rt>(core: &Core<R>, catalog: &Catalog) -> Result<(), StartFai
     }
 }
 
-/// Where a node listens: the port of all cores and each core's own.
+/// A node's listener ports: the shared one and each core's dedicated one.
 #[derive(Clone, Debug)]
 pub(crate) struct Ports {
     all: u16,
     own: Arc<[u16]>,
 }
 
-/// Binds this core's sockets, waits until all cores have, and serves. Nothing, if the node is asked to stop meanwhile.
+/// Binds this core's sockets, waits for all cores to bind, and starts serving. Returns `None` if shutdown starts first.
 async fn open_doors<R: Rt>(core: &Rc<Core<R>>) -> Result<Option<(Rc<Front<R>>, Ports)>, StartFailed> {
     let (me, asked) = (core.id().0, core.config.listen);
     let shared = &core.shared;
@@ -327,7 +333,7 @@ async fn open_doors<R: Rt>(core: &Rc<Core<R>>) -> Result<Option<(Rc<Front<R>>, P
     Ok(Some((Front::serve(core, bound, Arc::clone(&own)), Ports { all, own })))
 }
 
-/// Waits until no core needs another any more, then closes the homes.
+/// Waits until all cores have drained, then closes this core's log directories.
 async fn close<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
     core.begin_stop();
     core.shared.core_drained();

@@ -1,10 +1,8 @@
-//! Making do with what is left of groups whose majority is lost for good: a replica on this disk becomes the only member of its group.
+//! Forced recovery after permanent quorum loss: a local replica becomes the only member of its group.
 //!
-//! Raft never does this, since it cannot know what others had: whatever they had acknowledged and this replica has not is lost. So it is done by hand, with the node
-//! stopped, and said first. All that this replica has counts as committed from then on, also what nobody was told of.
+//! Raft never does this, because writes that only the other replicas had are lost even if acknowledged. So an operator runs it on a stopped node, after a preview. Everything in the replica then counts as committed, including unacknowledged entries.
 //!
-//! The replica keeps its id and its term; as the only voter it leads in the next term. Members that a pending change would have made are passed over: the new list
-//! counts as of the last entry.
+//! The replica keeps its id and term and, as the only voter, leads the next term. Pending membership changes are skipped: the new membership applies as of the last entry.
 
 use super::{identity, load};
 use crate::{
@@ -16,26 +14,26 @@ use millpond_raft::Membership;
 use millpond_runtime::{GroupId, NodeId, Rt};
 use std::collections::BTreeMap;
 
-/// A replica on this disk, and what would be lost with the others of its group.
+/// State of a local replica, for judging what a forced recovery would lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Left {
-    /// The topic and the partition; the catalog's own is `__meta`, 0.
+    /// Topic name; `__meta` for the catalog.
     pub topic: String,
-    /// See there.
+    /// Partition number; 0 for the catalog.
     pub partition: u32,
-    /// How many vote in its group, this one counted if it does.
+    /// Number of voters in the group, including this replica if it votes.
     pub voters: usize,
-    /// The offset after its last record, and after the last one that it knows to be committed.
+    /// Log end offset.
     pub end: u64,
-    /// See there.
+    /// High watermark known to this replica.
     pub committed: u64,
-    /// The time of its newest record, in ms since 1970: what is younger, and was acknowledged, may be lost.
+    /// Timestamp of the newest record, in ms since 1970. Later acknowledged records may be lost.
     pub newest_ms: Option<i64>,
-    /// It is the only member of its group now.
+    /// Whether the replica was made the only member of its group.
     pub recovered: bool,
 }
 
-/// Looks at all replicas of a node that is stopped, and makes those that are `chosen` (by topic and partition) the only ones of their groups.
+/// Lists all replicas of a stopped node and makes each `chosen` one (by topic and partition) the only member of its group.
 pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u32) -> bool) -> Result<Vec<Left>, StartFailed> {
     let data = config.data.display();
     let nothing =
@@ -57,7 +55,7 @@ pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u
             let (topic, partition) = match catalog.partition_of(group) {
                 Some((topic, number)) => (topic.name.clone(), number),
                 None if group == META_GROUP => (META.to_owned(), 0),
-                // It is no part of any topic any more, and goes at the next start.
+                // The group belongs to no topic and is dropped at the next start.
                 None => continue,
             };
             let act = chosen(&topic, partition);
@@ -69,7 +67,7 @@ pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u
     Ok(all)
 }
 
-/// One group, if it is a replica.
+/// Inspects one group and recovers it if `act` is set; `None` if it is unreplicated.
 async fn one<R: Rt>(
     log: &Log<R>,
     group: GroupId,
@@ -89,7 +87,7 @@ async fn one<R: Rt>(
         recovered: act,
     };
     if act {
-        // The others are known and no members: the leader says so in the log, since new replicas that read it would count on them.
+        // Keep the others as known non-members so that the leader logs their removal; otherwise new replicas replaying the log would count them.
         let nodes = known.nodes.into_iter().chain([(known.me, node)]).collect();
         let alone = Membership { nodes, ..Membership::first(known.me, BTreeMap::from([(known.me, node)])) };
         log.set_members(group, Members { index: replica.last_index, bytes: alone.encode() })?;

@@ -13,14 +13,14 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 /// How long an address of `--join` may take to name its cluster. Nodes that are down must not delay a restart for long.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// What the addresses of `--join` say about the cluster that this node was asked to join.
+/// The cluster that the `--join` addresses belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Named {
     /// At least one address is a node of this node's own cluster.
     Own,
-    /// Those that answered belong to these other clusters.
+    /// The addresses that responded belong to these other clusters.
     Other(BTreeSet<String>),
-    /// No address answered.
+    /// No address responded.
     Silent,
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
         return Ok(());
     }
     let own = core.identity.cluster();
-    // This node does not listen yet, so that it cannot answer itself.
+    // Skip this node's own address: it is not listening yet.
     let itself = SocketAddr::new(config.ip, config.listen.port());
     let others: Vec<SocketAddr> = config.join.iter().copied().filter(|at| *at != itself).collect();
     let names_itself = others.len() < config.join.len();
@@ -67,7 +67,7 @@ fn decide(named: &Named, is_expected: bool) -> Result<(), String> {
     }
 }
 
-/// Asks addresses for their cluster, one after the other, until one names `own`.
+/// Probes addresses for their cluster id in turn, until one belongs to `own`.
 async fn clusters_at<R: Rt>(rt: &R, addresses: &[SocketAddr], own: &str, is_member: impl Fn(SocketAddr) -> bool) -> Named {
     let mut clusters = BTreeSet::new();
     for at in addresses {

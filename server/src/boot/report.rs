@@ -1,4 +1,4 @@
-//! What a core tells about itself, once a second.
+//! Publishes a core's metrics once a second.
 
 use crate::{
     metrics::{CoreSnapshot, JournalSnapshot, LagSnapshot, QueueSnapshot, TOPICS_MAX, TopicSnapshot},
@@ -8,12 +8,12 @@ use millpond_runtime::{Nanos, Rt, Share, rt::to_next};
 use millpond_wire::messages::DescribeGroup;
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
-/// How often.
+/// Reporting interval.
 const EVERY: Duration = Duration::from_secs(1);
-/// What takes more than a moment is looked at only in every so many reports: lags, which are asked of other cores; all replicas; the disk.
+/// Reports between refreshes of the expensive metrics: consumer lag (which calls other cores), replica counts and disk space.
 const WIDE_EVERY: u64 = 5;
 
-/// Reports for as long as the core lives.
+/// Spawns the reporting task, which runs until the core is dropped.
 pub(super) fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
     let (rt, here) = (core.rt.clone(), Rc::downgrade(core));
     core.rt.spawn("report", Share::Serve, async move {
@@ -89,7 +89,7 @@ async fn look<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
     snapshot
 }
 
-/// How far the groups that live here are behind, and how many lags did not fit.
+/// Returns the consumer lag of this core's groups and the number of entries omitted by the limit.
 async fn lags<R: Rt>(core: &Rc<Core<R>>) -> (Vec<LagSnapshot>, u64) {
     let seats: Vec<_> = core.coordinators.borrow().values().cloned().collect();
     let mut asked = Vec::new();

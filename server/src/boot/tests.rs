@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// The node of a simulation that tests start.
 pub(crate) const NODE: NodeId = NodeId(1);
 
-/// Small enough to be made in no time.
+/// Returns a small configuration that starts quickly.
 pub(crate) fn config() -> NodeConfig {
     NodeConfig {
         data: PathBuf::from("/data"),
@@ -41,7 +41,7 @@ pub(crate) fn config() -> NodeConfig {
     }
 }
 
-/// Starts a core, up to where its doors would be opened.
+/// Starts a core without opening its listeners.
 pub(crate) async fn core(rt: SimRt) -> Result<Rc<Core<SimRt>>, StartFailed> {
     let (config, shared) = (Arc::new(config()), Arc::new(Shared::new()));
     let (calls, called) = mailbox(crate::node::mesh::DEPTH);
@@ -54,7 +54,7 @@ pub(crate) async fn core(rt: SimRt) -> Result<Rc<Core<SimRt>>, StartFailed> {
 }
 
 #[test]
-fn a_node_finds_itself_after_a_power_cut() {
+fn node_recovers_identity_and_catalog_after_a_power_cut() {
     let sim = Sim::new(1);
     let start = || sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| (core.identity, core.catalog.borrow().partitions())) });
     let before = start().expect("it runs").expect("a first start");

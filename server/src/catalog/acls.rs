@@ -1,23 +1,23 @@
-//! ACLs: who may do what. [`crate::security::acl`] decides by them.
+//! ACL storage in the catalog. [`crate::security::acl`] evaluates the ACLs.
 
 use super::{Catalog, CatalogError, Plan, records};
 use crate::security::acl::{Acl, Acls, Operation, Pattern, Permission, ResourceType};
 use millpond_wire::messages::{AclEntry, AlterAcls};
 use std::collections::BTreeSet;
 
-/// Most ACLs.
+/// Maximum number of ACLs.
 pub const ACLS_MAX: usize = 20_000;
-/// Most ACLs that are added and taken away by one change: together they are one batch.
+/// Maximum number of ACLs added and removed in one change, which must fit in one batch.
 pub const ACLS_PER_CHANGE_MAX: usize = 500;
 
 impl Catalog {
-    /// Who may do what.
+    /// Returns all ACLs.
     #[must_use]
     pub fn acls(&self) -> &Acls {
         &self.acls
     }
 
-    /// Adds and takes away ACLs.
+    /// Plans the addition and removal of ACLs.
     pub fn plan_acls(&self, request: &AlterAcls) -> Result<Plan, CatalogError> {
         let asked = request.add.len() + request.remove.len();
         if asked > ACLS_PER_CHANGE_MAX {
@@ -52,7 +52,7 @@ fn read(entry: &AclEntry) -> Result<Acl, CatalogError> {
     acl.checked().map_err(|why| CatalogError::BadAcl { why })
 }
 
-/// As it travels.
+/// Converts an ACL to its wire representation.
 #[must_use]
 pub fn acl_entry(acl: &Acl) -> AclEntry {
     AclEntry {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn acls_come_and_go() {
+    fn acls_are_added_and_removed() {
         let mut catalog = Catalog::new();
         assert_eq!(alter(&mut catalog, &[acl("a/[\"b"), acl("c"), acl("c")], &[]), 2);
         assert_eq!(alter(&mut catalog, &[acl("c")], &[acl("nowhere")]), 0, "nothing is to be done");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn acls_that_cannot_be_are_refused() {
+    fn invalid_acls_are_rejected() {
         let mut catalog = Catalog::new();
         let good = acl_entry(&acl("a"));
         for wrong in [

@@ -1,27 +1,25 @@
-//! How old a node's disk is, so that one that was put back (from a copy, a snapshot of the machine) is told from the one that the cluster knows.
+//! Disk generations, which detect a data directory restored from a backup or a machine snapshot.
 //!
-//! A replica that comes back with less than it has promised is worse than none: a majority may have counted on what is missing. So a node keeps a count on its disk
-//! that goes up at each start and every so often while it runs, and the catalog remembers the newest that it was told. Whoever comes with an older one is refused,
-//! by the catalog's leader and by every peer. What was put back within [`AGES_EVERY`] of its making, and without a start in between, is not told apart.
+//! A replica that returns with less data than it acknowledged is worse than a missing one: a quorum may have relied on the lost entries. Each node therefore keeps a counter on disk, incremented at every start and periodically while it runs, and the catalog stores the latest reported value. The catalog leader and all peers reject a node with an older generation. A copy restored within [`DISK_GENERATION_INTERVAL`] of being taken, with no restart in between, is not detected.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A disk's count goes up so often while its node runs.
+/// Interval at which a running node increments its disk generation.
 pub const AGES_EVERY: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// Generation of a node's disk, used to detect a restore from an older copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct Age {
-    /// The count on the disk.
+    /// The counter stored on disk.
     pub count: u64,
-    /// The start that has reached it, a number that looks like chance: two that were begun on copies of one disk reach the same count.
+    /// Random id of the process start that reached `count`. Distinguishes nodes that were started from copies of one disk and reach the same count.
     pub start: u64,
 }
 
 impl Age {
-    /// Whether a disk of this age may be the one that was known to have come to `known`.
+    /// Returns whether this generation equals or succeeds `known`, so that the disk is not stale.
     #[must_use]
     pub fn may_be(self, known: Self) -> bool {
         self.count > known.count || self == known

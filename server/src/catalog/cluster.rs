@@ -1,7 +1,6 @@
-//! The cluster as the catalog knows it: its nodes, which replicas a partition has, and which it is to have.
+//! Cluster topology in the catalog: the nodes, and the current and target replicas of each partition.
 //!
-//! A partition's replicas are changed by wish: a record says which are *wanted*, the leader of the group brings Raft's members there (learners
-//! first), and a second record says that it is done. Until then whoever is *now* a replica, or is wanted, keeps its log.
+//! Reassignment is declarative. One record sets the target replicas (`wanted`), the group's leader changes the Raft membership to match (adding learners first), and a second record reports completion. Until then every current (`now`) or target replica keeps its log.
 
 use super::{Age, Catalog, CatalogError, Effect, FOUNDER, Home, Ids, META, Partition, Plan, Topic, placement, records};
 use crate::keyed::Record;
@@ -13,18 +12,18 @@ use std::{
     ops::Range,
 };
 
-/// Replicas of a partition if nobody says, where there are as many nodes.
+/// Default replication factor, provided that there are enough nodes.
 pub const REPLICATION_DEFAULT: usize = 3;
-/// Most replicas of one partition.
+/// Maximum replication factor.
 pub const REPLICATION_MAX: u32 = 7;
-/// Most nodes of a cluster.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
 
-/// One replica of a group: an id that is never used again, and where it lives.
+/// One replica of a Raft group: an id that is never reused, and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct Replica {
-    /// Raft's.
+    /// The Raft member id.
     pub id: u64,
     /// The node.
     pub node: u64,
@@ -45,28 +44,30 @@ impl From<Replica> for (u64, u64) {
 /// The replicas of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicas {
-    /// Those that the group began with.
+    /// The initial members of the Raft group.
     pub first: Vec<Replica>,
-    /// Those that there are, as far as it was told.
+    /// The current replicas, as last reported by the leader.
     pub now: Vec<Replica>,
-    /// Those that are to be: the first one should lead.
+    /// The target replicas. The first is the preferred leader.
     pub wanted: Vec<Replica>,
 }
 
 impl Replicas {
-    /// Of a group that begins with these.
+    /// Creates the replica set of a new group with these initial members.
     #[must_use]
     pub fn begin(all: Vec<Replica>) -> Self {
         Self { first: all.clone(), now: all.clone(), wanted: all }
     }
 
-    /// Whether they are as they are to be, whoever leads.
+    /// Returns whether the current replicas equal the target replicas, ignoring order.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.now.len() == self.wanted.len() && self.wanted.iter().all(|r| self.now.contains(r))
     }
 
-    /// Wants others. Whoever was wanted before may vote by now, though nobody has said so yet: it keeps its log until it is said what there is.
+    /// Sets new target replicas.
+    ///
+    /// A previous target may have become a voter without that being reported yet. It is added to `now`, so that it keeps its log until the next report.
     fn want(&mut self, wanted: Vec<Replica>) {
         let before = std::mem::replace(&mut self.wanted, wanted);
         let strange = |r: &Replica| !self.now.contains(r) && !self.wanted.contains(r);
@@ -74,7 +75,7 @@ impl Replicas {
         self.now.extend(kept);
     }
 
-    /// Wants replicas on these nodes: those that are wanted or there already, and new ones.
+    /// Sets the target to these nodes, reusing target or current replicas and allocating new ones elsewhere.
     fn want_on(&mut self, nodes: &[u64], ids: &mut Ids) {
         let wanted = nodes.iter().map(|node| {
             let known = self.wanted.iter().find(|r| r.node == *node).copied().or_else(|| self.there(*node));
@@ -83,29 +84,29 @@ impl Replicas {
         self.want(wanted.collect());
     }
 
-    /// The replica that a node has: it gets no other one before that is gone, unless it is broken ([`Catalog::plan_renew`]).
+    /// Returns the current replica on `node`. A node gets no second replica of a group until the first is removed, unless it is broken ([`Catalog::plan_rebuild`]).
     fn there(&self, node: u64) -> Option<Replica> {
         self.now.iter().find(|r| r.node == node).copied()
     }
 
-    /// The replica on a node that keeps its log.
+    /// Returns the replica whose log `node` must keep: its target replica, or else its current one.
     #[must_use]
     pub fn on(&self, node: u64) -> Option<Replica> {
         self.wanted.iter().chain(&self.now).find(|r| r.node == node).copied()
     }
 }
 
-/// Replicas of new partitions.
+/// Placement of the replicas of new partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NewReplicas {
     /// On nodes that the catalog chooses.
     Chosen {
-        /// New partitions.
+        /// Number of new partitions.
         partitions: u32,
-        /// Replicas of each.
+        /// Replication factor.
         replication: usize,
     },
-    /// On these nodes, for each partition; the first one should lead.
+    /// Explicit nodes for each partition. The first is the preferred leader.
     Assigned(Vec<Vec<u64>>),
 }
 
@@ -117,7 +118,7 @@ impl NewReplicas {
         }
     }
 
-    /// Replicas of each partition.
+    /// Returns the replication factor.
     pub(super) fn replication(&self) -> usize {
         match self {
             Self::Chosen { replication, .. } => *replication,
@@ -126,19 +127,19 @@ impl NewReplicas {
     }
 }
 
-/// What a node has of a partition.
+/// The way in which a node hosts a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lives {
-    /// Nothing.
+    /// The node does not host the partition.
     Elsewhere,
-    /// All of it, and nobody else has any.
+    /// The node holds the only copy, without Raft.
     Alone,
-    /// This replica.
+    /// The node hosts the replica with this id.
     Replica(u64),
 }
 
 impl Partition {
-    /// What a node has, or is to have, of it.
+    /// Returns how `node` hosts this partition, currently or as a target.
     #[must_use]
     pub fn lives_on(&self, node: u64) -> Lives {
         match &self.replicas {
@@ -148,72 +149,72 @@ impl Partition {
         }
     }
 
-    /// Its replicas; of a log that is alone, the first of them.
+    /// Returns the replicas, first converting an unreplicated log into a group with one replica.
     fn replicate(&mut self, ids: &mut Ids) -> &mut Replicas {
         self.replicas.get_or_insert_with(|| Box::new(Replicas::begin(vec![ids.replica_on(FOUNDER)])))
     }
 
-    /// The node that should lead it.
+    /// Returns the node of the preferred leader.
     #[must_use]
     pub fn preferred(&self) -> u64 {
         self.replicas.as_ref().and_then(|r| r.wanted.first()).map_or(FOUNDER, |first| first.node)
     }
 
-    /// How many replicas it is to have.
+    /// Returns the target replication factor.
     #[must_use]
     pub fn replication(&self) -> usize {
         self.replicas.as_ref().map_or(1, |replicas| replicas.wanted.len())
     }
 
-    /// The nodes that have it, the one that should lead first.
+    /// Returns the nodes of the current replicas, preferred leader first.
     #[must_use]
     pub fn nodes(&self) -> Vec<u64> {
         self.replicas.as_ref().map_or_else(|| vec![FOUNDER], |r| r.now.iter().map(|r| r.node).collect())
     }
 }
 
-/// What a node is to do.
+/// Administrative state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It has replicas, and leads some.
+    /// In service: the node hosts replicas and can lead partitions.
     #[default]
     In,
-    /// It leads nothing, since it is about to be stopped; once it has started again it does.
+    /// The node leads no partitions because it is about to be stopped. A restart returns it to service.
     Drained,
-    /// Its replicas are to go elsewhere.
+    /// The node is being decommissioned: its replicas move to other nodes.
     Leaving,
 }
 
 /// One node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// What clients are told to connect to.
+    /// Host name advertised to clients.
     pub host: String,
-    /// Where other nodes find it.
+    /// Address that other nodes connect to.
     pub ip: std::net::IpAddr,
-    /// The port of all cores together.
+    /// The port shared by all cores.
     pub port: u16,
     /// Each core's own port.
     pub ports: Vec<u16>,
-    /// Journal homes that it has.
+    /// Number of log directories.
     pub homes: u16,
     /// Replicas of a partition are spread over racks; empty for none.
     pub rack: String,
-    /// Its replica of the catalog's own group.
+    /// Id of the node's replica in the catalog's Raft group.
     pub meta: u64,
-    /// Whether it is to have replicas.
+    /// Administrative state.
     pub state: NodeState,
-    /// How far its disk has come, as far as it was told.
+    /// The latest disk generation that the node reported.
     #[serde(default)]
     pub age: Age,
-    /// The node that takes its place: it goes by itself once it has no replicas.
+    /// The node that replaces this one. A replaced node is removed automatically once it has no replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<u64>,
 }
 
 impl Node {
-    /// Where a home of it can be reached.
+    /// Returns the address of the core that serves a log directory.
     #[must_use]
     pub fn at(&self, home: u32) -> Option<std::net::SocketAddr> {
         let port = self.ports.get(home as usize % self.ports.len().max(1))?;
@@ -222,13 +223,13 @@ impl Node {
 }
 
 impl Catalog {
-    /// A node.
+    /// Returns the node with this id.
     #[must_use]
     pub fn node(&self, id: u64) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// What clients are told to connect to for a home of a node.
+    /// Returns the host and port advertised to clients for a log directory of a node.
     #[must_use]
     pub fn place_of(&self, id: NodeId, home: Home) -> Option<(&str, u16)> {
         let node = self.nodes.get(&id.0)?;
@@ -241,19 +242,19 @@ impl Catalog {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
 
-    /// Homes that every node has: replicas of a group live in homes of the same number. `own` if no node is known.
+    /// Returns the number of log directories that all nodes have, or `own` if no node is registered. All replicas of a group use the same directory number.
     #[must_use]
     pub fn homes(&self, own: u16) -> u16 {
         self.nodes.values().map(|node| node.homes).min().unwrap_or(own).max(1)
     }
 
-    /// How many replicas a partition has if nobody says.
+    /// Returns the default replication factor for the current number of nodes.
     #[must_use]
     pub fn replication_default(&self) -> usize {
         self.nodes.values().filter(|n| n.state != NodeState::Leaving).count().clamp(1, REPLICATION_DEFAULT)
     }
 
-    /// The replicas that the catalog's own group began with.
+    /// Returns the initial members of the catalog's Raft group.
     #[must_use]
     pub fn meta_first(&self) -> &[Replica] {
         &self.meta_first
@@ -270,7 +271,7 @@ impl Catalog {
         Ok(asked as usize)
     }
 
-    /// How many replicas, and how many that should lead, each node has.
+    /// Counts the target replicas and preferred leaders on each node.
     fn load(&self) -> BTreeMap<u64, placement::NodeLoad> {
         let mut load: BTreeMap<u64, placement::NodeLoad> = self
             .nodes
@@ -290,7 +291,7 @@ impl Catalog {
         load
     }
 
-    /// Checks the nodes that the replicas of new partitions, which have these numbers, are assigned to: one list of nodes for each, all of one length.
+    /// Validates an explicit replica assignment for the new partitions `numbers`: one node list per partition, all of equal length.
     pub(super) fn check_assigned(
         &self,
         name: &str,
@@ -323,9 +324,9 @@ impl Catalog {
         Ok(NewReplicas::Assigned(assigned.into_values().collect()))
     }
 
-    /// Why a partition cannot have a replica on each of these nodes.
+    /// Returns the reason why `nodes` is not a valid replica assignment, if any.
     fn fault_of_nodes(&self, nodes: &[u64]) -> Option<String> {
-        // A node that is alone may not have written down itself yet.
+        // A single node may not have registered itself yet.
         let is_there = |node: &u64| self.is_in(*node) || (self.nodes.is_empty() && *node == FOUNDER);
         if nodes.is_empty() {
             return Some("it has no replicas".into());
@@ -338,7 +339,7 @@ impl Catalog {
             .then(|| format!("each node has one replica, and there are at most {REPLICATION_MAX}"))
     }
 
-    /// Replicas of new partitions; none where there are no other nodes.
+    /// Allocates replicas for new partitions; `None` (unreplicated) if the founder is the only node.
     pub(super) fn new_replicas(&self, ids: &mut Ids, wanted: &NewReplicas) -> Vec<Option<Box<Replicas>>> {
         if self.is_founder_alone() {
             return vec![None; wanted.partitions() as usize];
@@ -356,7 +357,7 @@ impl Catalog {
         }
     }
 
-    /// Wants so many replicas of each partition of a topic: those that there are stay, the last ones go first.
+    /// Sets the replication factor of every partition of a topic. Existing replicas are kept; surplus ones are dropped from the end.
     pub(super) fn replicate(&self, ids: &mut Ids, topic: &mut Topic, replication: usize) {
         let mut load = self.load();
         for partition in &mut topic.partitions {
@@ -369,7 +370,7 @@ impl Catalog {
         }
     }
 
-    /// Wants the replicas of a partition on certain nodes.
+    /// Reassigns a partition to the given nodes. An empty list cancels a reassignment.
     pub(super) fn put_on(&self, ids: &mut Ids, topic: &mut Topic, placement: &Placement) -> Result<(), CatalogError> {
         let Placement { partition: number, nodes } = placement;
         let name = topic.name.clone();
@@ -379,7 +380,7 @@ impl Catalog {
             return Err(refuse(why));
         }
         if self.is_founder_alone() {
-            // It is alone where it is.
+            // The partition stays unreplicated on the only node.
             return Ok(());
         }
         let replicas = partition.replicate(ids);
@@ -391,7 +392,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Whether there is no node but the founder, where partitions live that have no replicas.
+    /// Returns whether the founder, which hosts the unreplicated partitions, is the only node.
     fn is_founder_alone(&self) -> bool {
         self.nodes.keys().all(|id| *id == FOUNDER)
     }
@@ -402,12 +403,12 @@ impl Catalog {
         !self.meta_first.is_empty()
     }
 
-    /// Whether a node is one of the cluster, and to have replicas.
+    /// Returns whether `node` is a cluster member that is not being decommissioned.
     fn is_in(&self, node: u64) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
-    /// Takes in a node, or takes note that one is elsewhere now (`me` is its id, if it has one). What is to be written, and its id.
+    /// Plans the registration of a new node, or the update of the existing node `me`. Returns the node's id and the plan.
     pub fn plan_node(&self, me: Option<u64>, node: Node) -> Result<(u64, Plan), CatalogError> {
         let nothing = |id| Ok((id, Plan { records: Vec::new(), topic: None }));
         let mut ids = self.ids;
@@ -415,7 +416,7 @@ impl Catalog {
         let id = match me {
             Some(id) => {
                 let before = self.nodes.get(&id);
-                // The founder is in no catalog at its first start; later that means that it was taken out.
+                // The founder is unregistered only at its first start. Any other unknown node was removed.
                 if before.is_none() && (id != FOUNDER || !self.nodes.is_empty()) {
                     return Err(CatalogError::TakenOut { node: id });
                 }
@@ -423,7 +424,7 @@ impl Catalog {
                     return Err(CatalogError::OldDisk { node: id, age: node.age.count, known: known.count });
                 }
                 let meta = before.map_or(0, |n| n.meta);
-                // A drained node is back once it has started again.
+                // A restart returns a drained node to service.
                 let is_back = |n: &Node| n.state == NodeState::Drained && n.age.start != node.age.start;
                 let state = before.map_or(NodeState::In, |n| if is_back(n) { NodeState::In } else { n.state });
                 let node = Node { meta, state, replaced_by: before.and_then(|n| n.replaced_by), ..node };
@@ -432,7 +433,7 @@ impl Catalog {
                 }
                 written.push(records::node(id, &node));
                 if before.is_some_and(|before| Node { age: node.age, ..before.clone() } == node) {
-                    // To nobody but its peers it is another one.
+                    // Only the disk generation changed. That concerns only peers, so the epoch stays.
                     return Ok((id, Plan { records: written, topic: None }));
                 }
                 id
@@ -442,7 +443,7 @@ impl Catalog {
                     return Err(CatalogError::Full { what: "nodes", there: self.nodes.len(), max: NODES_MAX });
                 }
                 if self.meta_first.is_empty() {
-                    // The catalog is alone no longer.
+                    // The catalog becomes replicated with the second node.
                     let founder = self.nodes.get(&FOUNDER).ok_or(CatalogError::UnknownNode { node: FOUNDER })?;
                     let first = ids.replica_on(FOUNDER);
                     written.push(records::meta_first(&[first]));
@@ -460,8 +461,9 @@ impl Catalog {
         Ok((id, Plan { records: written, topic: None }))
     }
 
-    /// Takes in a node in the place of another one, which is lost with all that it had: the new one gets its replicas, one for one, and the other goes once it has
-    /// none. What is to be written, and the id of the new one. Asked again, it is the same one.
+    /// Plans the replacement of a node that was lost with its data. Returns the new node's id and the plan.
+    ///
+    /// The new node takes over the replicas one for one, and the lost node is removed once it has none. A retry returns the same id.
     pub fn plan_replacement(&self, lost: u64, node: Node) -> Result<(u64, Plan), CatalogError> {
         let before = self.nodes.get(&lost).ok_or(CatalogError::UnknownNode { node: lost })?;
         if let Some((id, is)) = before.replaced_by.and_then(|id| Some((id, self.nodes.get(&id)?)))
@@ -489,7 +491,7 @@ impl Catalog {
         Ok((id, Plan { records: written, topic: None }))
     }
 
-    /// Has the replicas of a node go elsewhere, or takes that back.
+    /// Plans a change of a node's state: drain, decommission or return to service.
     pub fn plan_node_state(&self, id: u64, state: NodeState) -> Result<Plan, CatalogError> {
         let node = self.nodes.get(&id).ok_or(CatalogError::UnknownNode { node: id })?;
         let is_other_in = |(other, node): (&u64, &Node)| *other != id && node.state == NodeState::In;
@@ -502,7 +504,7 @@ impl Catalog {
         Ok(Plan { records: written, topic: None })
     }
 
-    /// Takes a node out that has no replicas any more.
+    /// Plans the removal of a node that has no replicas left.
     pub fn plan_node_gone(&self, id: u64) -> Result<Plan, CatalogError> {
         self.nodes.get(&id).ok_or(CatalogError::UnknownNode { node: id })?;
         let there = self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
@@ -514,7 +516,7 @@ impl Catalog {
         Ok(Plan { records: vec![records::node_gone(id), records::ids(ids)], topic: None })
     }
 
-    /// Takes note of the replicas that a group has now.
+    /// Plans an update of the current replicas of the given groups.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_moved(&self, moved: &[(GroupId, Vec<Replica>)]) -> Plan {
         let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
@@ -531,8 +533,9 @@ impl Catalog {
         self.changed(topics.into_values(), self.ids)
     }
 
-    /// What is to be wanted in the place of replicas that take no part any more: others, with new ids, on the same nodes. Not where the rest of the replicas are no
-    /// majority, since then nobody could take the new one in, nor bring it up: what is left of the old one may be needed.
+    /// Plans the rebuild of broken replicas: each is replaced by one with a new id on the same node.
+    ///
+    /// Skips groups whose other replicas are not a majority. They could neither add the new replica nor catch it up, and the old replica's remaining data may be needed.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_renew(&self, broken: &[(GroupId, Replica)]) -> Plan {
         let mut ids = self.ids;
@@ -551,7 +554,7 @@ impl Catalog {
         self.changed(topics.into_values(), ids)
     }
 
-    /// Whether replicas are wanted on a node that is to have none: then what is under way may never come to its end, and is planned anew.
+    /// Returns whether a target replica is on a leaving or removed node. Such a reassignment may never finish and must be planned again.
     #[must_use]
     pub fn wants_in_vain(&self) -> bool {
         let is_in = |r: &Replica| self.nodes.get(&r.node).is_some_and(|n| n.state != NodeState::Leaving);
@@ -559,8 +562,9 @@ impl Catalog {
         partitions.filter_map(|p| p.replicas.as_ref()).any(|r| !r.wanted.iter().all(is_in))
     }
 
-    /// What is to be wanted so that every partition has as many replicas as it should, on nodes that are in: of one topic at a time. In the end, nodes go that were
-    /// replaced.
+    /// Plans the next repair step so that every partition has its full replica count on eligible nodes.
+    ///
+    /// Handles one topic per call. When no topic needs repair, removes a replaced node.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_heal(&self) -> Plan {
         let nothing = Plan { records: Vec::new(), topic: None };
@@ -591,7 +595,7 @@ impl Catalog {
         replaced.filter_map(|(id, _)| self.plan_node_gone(*id).ok()).next().unwrap_or(nothing)
     }
 
-    /// What is to be wanted so that nodes have as many replicas as each other, and lead as much. What moves is in the plan's records.
+    /// Plans moves that balance replicas and preferred leaders across the nodes.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_rebalance(&self) -> (Plan, RebalanceReply) {
         let (before, mut load, mut ids) = (self.load(), self.load(), self.ids);

@@ -3,21 +3,21 @@
 use super::{PARTITIONS_PER_TOPIC_MAX, settings::SPECS};
 use millpond_wire::messages::{Argument, Code, Failure};
 
-/// A refused change. Nothing took effect.
+/// A rejected catalog change. Nothing took effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    /// The name breaks the rules.
+    /// The topic name is invalid.
     #[error("`{name}` cannot be the name of a topic: {why}")]
     BadName {
         /// The name, shortened.
         name: String,
-        /// The rule.
+        /// The violated rule.
         why: String,
     },
     /// No such setting.
     #[error("there is no setting `{name}`")]
     UnknownSetting {
-        /// What was asked for, shortened.
+        /// The requested name, shortened.
         name: String,
     },
     /// The setting cannot have this value.
@@ -27,17 +27,17 @@ pub enum CatalogError {
         name: String,
         /// The value, shortened.
         value: String,
-        /// What it may be.
+        /// The violated rule.
         why: String,
     },
-    /// The number of partitions is not possible.
+    /// The partition count is invalid.
     #[error("topic {name} cannot have {asked} partitions: {why}")]
     BadPartitions {
         /// The topic.
         name: String,
-        /// How many were asked for.
+        /// The requested count.
         asked: u32,
-        /// Why not.
+        /// The reason.
         why: String,
     },
     /// A topic of the name exists.
@@ -52,48 +52,48 @@ pub enum CatalogError {
         /// The name, shortened.
         name: String,
     },
-    /// The topics are not what the request goes by.
+    /// The request is based on stale topic metadata.
     #[error("what is known of topic {name} has changed since it was looked up")]
     Outdated {
         /// Its name.
         name: String,
     },
-    /// The topic belongs to the system.
+    /// The topic is internal.
     #[error("topic {name} is kept by the system itself")]
     Internal {
         /// Its name.
         name: String,
     },
-    /// The cluster holds as much as it may.
+    /// A cluster-wide limit has been reached.
     #[error("there are {there} {what}, and at most {max} are allowed")]
     Full {
-        /// What there is too much of.
+        /// The kind of object that is limited.
         what: &'static str,
-        /// How many there are.
+        /// The current count.
         there: usize,
-        /// How many there may be.
+        /// The limit.
         max: usize,
     },
-    /// The number of replicas is not possible.
+    /// The replication factor is invalid.
     #[error("topic {name} cannot have {asked} replicas: there are {nodes} nodes to have them")]
     BadReplication {
         /// The topic.
         name: String,
-        /// How many were asked for.
+        /// The requested replication factor.
         asked: u32,
-        /// How many nodes there are.
+        /// The number of available nodes.
         nodes: usize,
     },
-    /// The replicas of a partition cannot be where they are asked for.
+    /// The replica assignment of a partition is invalid.
     #[error("partition {partition} of topic {name} cannot be on nodes {nodes:?}: {why}")]
     BadPlacement {
         /// The topic.
         name: String,
         /// The partition.
         partition: u32,
-        /// Where it was asked for.
+        /// The requested nodes.
         nodes: Vec<u64>,
-        /// Why not.
+        /// The reason.
         why: String,
     },
     /// No node has the id.
@@ -102,28 +102,28 @@ pub enum CatalogError {
         /// Its id.
         node: u64,
     },
-    /// A node that was taken out of the cluster comes back.
+    /// A node that was removed from the cluster tried to register.
     #[error("node {node} is no part of this cluster any more")]
     TakenOut {
         /// Its id.
         node: u64,
     },
-    /// A node comes back with a disk as it was before.
+    /// A node started with a disk restored from an older copy.
     #[error("the disk of node {node} is older than what its cluster knows of it (it has come to {age}, and was at {known} already)")]
     OldDisk {
         /// Its id.
         node: u64,
-        /// How far the disk has come.
+        /// The generation found on the disk.
         age: u64,
-        /// How far it had come.
+        /// The latest generation known to the cluster.
         known: u64,
     },
-    /// The node has replicas.
+    /// The node still has replicas.
     #[error("node {node} has {replicas} replicas")]
     NodeInUse {
         /// Its id.
         node: u64,
-        /// How many.
+        /// The number of replicas.
         replicas: usize,
     },
     /// No other node could take over.
@@ -132,21 +132,21 @@ pub enum CatalogError {
         /// Its id.
         node: u64,
     },
-    /// An ACL cannot be kept.
+    /// An ACL is invalid.
     #[error("an ACL cannot be kept: {why}")]
     BadAcl {
-        /// Why not.
+        /// The reason.
         why: &'static str,
     },
-    /// A user cannot be so.
+    /// A user name or credential is invalid.
     #[error("user {name} cannot be kept: {why}")]
     BadUser {
         /// Its name, shortened.
         name: String,
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// There is no such user, or nothing is kept of him for a mechanism.
+    /// The user does not exist or has no credential for the mechanism.
     #[error("there is no user {name} with a password for {mechanism}")]
     UnknownUser {
         /// Its name, shortened.
@@ -165,7 +165,7 @@ pub enum CatalogError {
 }
 
 impl CatalogError {
-    /// For programs.
+    /// Returns the machine-readable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -192,7 +192,7 @@ impl CatalogError {
         }
     }
 
-    /// Which argument of the request is not allowed.
+    /// Returns the request argument that is invalid.
     fn argument(&self) -> Argument {
         match self {
             Self::BadName { .. } | Self::Internal { .. } => Argument::Topic,
@@ -217,7 +217,7 @@ impl CatalogError {
         }
     }
 
-    /// What to do about it.
+    /// Returns advice on how to resolve the error.
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
@@ -254,7 +254,7 @@ impl CatalogError {
         }
     }
 
-    /// As a client sees it.
+    /// Converts the error to the failure returned to clients.
     #[must_use]
     pub fn failure(&self) -> Failure {
         Failure::new(self.code(), self.to_string(), self.advice()).about(self.argument())

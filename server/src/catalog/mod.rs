@@ -1,18 +1,15 @@
-//! The catalog: which topics there are, where their partitions live, how they are set, who has which quota, which users there are, and what they may do.
+//! The catalog: cluster metadata on topics, partition placement, settings, quotas, users and ACLs.
 //!
-//! A state machine without effects. The node's meta task is its only caller and does one change at a time:
+//! The catalog is a pure state machine. The node's meta task is its only caller and makes one change at a time:
 //!
-//! 1. `let plan = catalog.plan_create(&request, homes)?` — nothing has changed yet;
-//! 2. append `plan.records` to `__meta` **as one batch** and wait for its sync;
-//! 3. `for r in &plan.records { effects.extend(catalog.apply(&r.key, r.value.as_deref())?) }`;
-//! 4. carry the [`Effect`]s out: create, alter and drop groups in the logs of their homes. All may be done twice.
+//! 1. Plan the change, for example with `plan_create`. Nothing has changed yet.
+//! 2. Append `plan.records` to `__meta` **as one batch** and wait for the sync.
+//! 3. Pass each record to `apply` and collect the effects.
+//! 4. Execute the [`Effect`]s, which idempotently create, alter and drop groups.
 //!
-//! After a start: replay `__meta` through [`Catalog::apply`] (its effects are ignored), then run what
-//! [`Catalog::reconcile`] says for each home, which makes good whatever a crash left undone between steps 2 and 4; then
-//! write [`Catalog::plan_bootstrap`].
+//! At startup the node replays `__meta` through [`Catalog::apply`] and ignores the effects. It then executes the result of [`Catalog::reconcile`] for each log directory, which completes changes interrupted by a crash between steps 2 and 4, and writes [`Catalog::plan_bootstrap`].
 //!
-//! Always true ([`Catalog::check`]): a group belongs to one partition; numbers that were given are below the next free
-//! ones; `__meta` is group 1 on home 0, and is known before the first record is read.
+//! Invariants ([`Catalog::check`]): a group belongs to one partition; allocated ids are below the next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is read.
 
 mod acls;
 mod age;
@@ -50,35 +47,36 @@ use std::{
 
 /// The internal topic that holds the catalog.
 pub const META: &str = "__meta";
-/// The internal topic that holds the positions of consumer groups.
+/// The internal topic that holds the committed offsets of consumer groups.
 pub const OFFSETS: &str = "__consumer_offsets";
-/// The group behind `__meta`, on [`Home`] 0.
+/// The Raft group of `__meta`, in [`LogDirId`] 0.
 pub const META_GROUP: GroupId = GroupId(1);
-/// Partitions of a topic if nobody says.
+/// Default partition count of a topic.
 pub const PARTITIONS_DEFAULT: u32 = 1;
-/// Most partitions of one topic. Its record in `__meta` must fit into a batch of 1 MiB.
+/// Maximum partition count of a topic. Its record in `__meta` must fit into a batch of 1 MiB.
 pub const PARTITIONS_PER_TOPIC_MAX: u32 = 10_000;
-/// Most partitions of all topics together.
+/// Maximum number of partitions across all topics.
 pub const PARTITIONS_MAX: usize = 100_000;
 
-/// The node that has founded the cluster.
+/// Id of the node that bootstrapped the cluster.
 pub const FOUNDER: u64 = 1;
-/// Groups below this number are the system's own.
+/// Group ids below this one are reserved for the system.
 const FIRST_GROUP: u64 = 16;
 
-/// The journal in which a partition lives: directory `core-NN`, counted from 0. A home is not a core: the node opens all
-/// homes that exist and spreads them over the cores that it has today.
+/// Number of a log directory (`core-NN`, counted from 0), which holds a journal and its partitions.
+///
+/// Log directories are not tied to cores: the node opens all that exist and distributes them over its current cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Home(pub u16);
 
-/// Where a partition lives.
+/// Placement of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// Its log.
+    /// The group that holds the partition's log.
     pub group: GroupId,
-    /// The journal that the log is in, on every node that has it.
+    /// The log directory, which is the same on every node that hosts the partition.
     pub home: Home,
-    /// Its replicas; none for a log that is alone, on the node that has founded the cluster.
+    /// The replicas; `None` for an unreplicated log on the founder.
     pub replicas: Option<Box<Replicas>>,
 }
 
@@ -87,56 +85,56 @@ pub struct Partition {
 pub struct Topic {
     /// Name.
     pub name: String,
-    /// Never reused: a topic created anew under an old name has another.
+    /// Unique id. A topic recreated under the same name gets a new one.
     pub topic_id: u64,
-    /// Kept by the system itself: clients may read it, and nothing else.
+    /// Whether the system manages the topic. Clients can only read internal topics.
     pub internal: bool,
     /// Partitions by number. At least one.
     pub partitions: Vec<Partition>,
     /// Settings.
     pub settings: TopicSettings,
-    /// Which attempt has made it ([`CreateTopic::attempt`]); 0 where that was not said.
+    /// Idempotency token of the request that created the topic ([`CreateTopic::attempt`]); 0 for none.
     pub attempt: u64,
-    /// How many replicas its partitions have again once there are nodes for them; 0 if they have as many as they should.
+    /// Replication factor to restore once there are enough nodes; 0 if it was not reduced.
     pub reduced_from: usize,
 }
 
 impl Topic {
-    /// One that is still to be given its number and its partitions.
+    /// Creates a topic that has no id and no partitions yet.
     fn new(name: &str, internal: bool, settings: TopicSettings) -> Self {
         Self { name: name.to_owned(), topic_id: 0, internal, partitions: Vec::new(), settings, attempt: 0, reduced_from: 0 }
     }
 
-    /// Whether this attempt has made it.
+    /// Returns whether the request with this idempotency token created the topic.
     #[must_use]
     pub fn is_by(&self, attempt: u64) -> bool {
         attempt != 0 && self.attempt == attempt
     }
 }
 
-/// The next free number of each kind.
+/// The next free id of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ids {
     group: u64,
     topic: u64,
     producer: u64,
-    /// Of nodes; the founder is the first.
+    /// Next node id. The founder has the first.
     node: u64,
-    /// Of replicas.
+    /// Next replica id.
     replica: u64,
-    /// Grows with every change of topics.
+    /// Metadata epoch, incremented by every topic change.
     epoch: u64,
-    /// The epoch in which a topic was deleted last.
+    /// Epoch of the most recent topic deletion.
     deleted: u64,
 }
 
-/// A change that has been checked and has not happened yet.
+/// A validated change that has not been applied yet.
 #[must_use = "a plan does nothing until its records are synced and applied"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// To be appended to `__meta` as one batch. Empty where there is nothing to do.
+    /// Records to append to `__meta` as one batch. Empty for a no-op.
     pub records: Vec<Record>,
-    /// The topic as it will be; `None` when it goes, or when the change is of no topic.
+    /// The topic after the change; `None` for a deletion or a change that concerns no topic.
     pub topic: Option<Topic>,
 }
 
@@ -148,23 +146,24 @@ impl Plan {
     }
 }
 
-/// What has to be done to the logs after a record was applied. Doing it twice is harmless. Settings become those of the
-/// log by `GroupConfig::from(&settings)`; what the log does not know (largest batch, timestamps) the front looks up.
+/// An idempotent action on the logs, required after a record is applied.
+///
+/// `GroupConfig::from(&settings)` yields the log's settings. The frontend looks up those that the log does not enforce (maximum batch size, timestamps).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// See to it that the group is here if it is to be, and as what it is to be: with these settings if it is made.
+    /// Makes the local state of the group match its placement. A newly created group gets these settings.
     Create(Home, GroupId, TopicSettings),
-    /// Give the group these settings.
+    /// Updates the group's settings.
     Alter(Home, GroupId, TopicSettings),
-    /// Drop the group and its records, if it is there.
+    /// Drops the group and its records, if it exists.
     Drop(Home, GroupId),
-    /// The quota of somebody is now this one.
+    /// Sets the quota of an entity.
     Quota(Whose, Quota),
-    /// The nodes are others, or elsewhere.
+    /// The set of nodes or their addresses changed.
     Nodes,
 }
 
-/// All topics, settings, quotas, users, ACLs and free numbers of the cluster.
+/// All topics, settings, quotas, users, ACLs and id counters of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
     topics: BTreeMap<String, Topic>,
@@ -175,7 +174,7 @@ pub struct Catalog {
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
     acls: Acls,
     nodes: BTreeMap<u64, Node>,
-    /// The replicas that the catalog's own group began with; none while it is alone.
+    /// The initial members of the catalog's Raft group; empty while it is unreplicated.
     meta_first: Vec<Replica>,
     ids: Ids,
 }
@@ -187,7 +186,7 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// A cluster without topics but `__meta`.
+    /// Creates a catalog that contains only `__meta`.
     #[must_use]
     pub fn new() -> Self {
         let meta = Topic {
@@ -238,19 +237,19 @@ impl Catalog {
         Some((self.topics.get(name)?, *partition))
     }
 
-    /// Partitions of all topics together.
+    /// Returns the number of partitions across all topics.
     #[must_use]
     pub fn partitions(&self) -> usize {
         self.groups.len()
     }
 
-    /// Grows with every change of topics, over restarts too.
+    /// Returns the persistent metadata epoch, which every topic change increments.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.ids.epoch
     }
 
-    /// Creates what the system needs and does not have: `__consumer_offsets`, with one partition per home.
+    /// Plans the creation of `__consumer_offsets` if it is missing, with one partition per log directory.
     pub fn plan_bootstrap(&self, homes: u16) -> Plan {
         if self.topics.contains_key(OFFSETS) {
             return Plan { records: Vec::new(), topic: None };
@@ -260,7 +259,7 @@ impl Catalog {
         self.planned_topic(Topic::new(OFFSETS, true, internal_settings()), &replicas, homes)
     }
 
-    /// Creates a topic on `homes` journals (1 or more).
+    /// Plans the creation of a topic spread over `log_dirs` log directories (at least 1).
     pub fn plan_create(&self, request: &CreateTopic, homes: u16) -> Result<Plan, CatalogError> {
         names::check(&request.name)?;
         if let Some(there) = self.topics.get(&request.name) {
@@ -283,7 +282,7 @@ impl Catalog {
         Ok(plan)
     }
 
-    /// Changes the settings of a topic, or grows it.
+    /// Plans a change of a topic's settings, partition count or replicas.
     pub fn plan_alter(&self, request: &AlterTopic, homes: u16) -> Result<Plan, CatalogError> {
         let mut topic = self.find_own(&request.name)?.clone();
         topic.settings = topic.settings.with(pairs(&request.settings))?;
@@ -329,7 +328,7 @@ impl Catalog {
         Ok(Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) })
     }
 
-    /// Deletes a topic with its records.
+    /// Plans the deletion of a topic and its records.
     pub fn plan_delete(&self, request: &DeleteTopic) -> Result<Plan, CatalogError> {
         if request.if_exists && !self.topics.contains_key(&request.name) {
             return Ok(Plan { records: Vec::new(), topic: None });
@@ -343,15 +342,14 @@ impl Catalog {
         Ok(Plan { records: vec![records::topic_gone(&topic.name), records::ids(ids)], topic: None })
     }
 
-    /// Reserves `count` producer ids. They may be given out once the records are synced and applied; what a crash
-    /// leaves unused is never given.
+    /// Reserves `count` producer ids. They may be issued once the records are synced and applied. Ids left unused by a crash are never issued.
     pub fn plan_producers(&self, count: u64) -> (Range<u64>, Plan) {
         let first = self.ids.producer;
         let ids = Ids { producer: first + count, ..self.ids };
         (first..ids.producer, Plan { records: vec![records::ids(ids)], topic: None })
     }
 
-    /// Takes over one record of `__meta`. `None` is a tombstone.
+    /// Applies one record of `__meta`. A `None` value is a tombstone.
     pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Vec<Effect>, BadRecord> {
         match records::read(key, value)? {
             Said::Topic(name, None) if name == META => Err(BadRecord::new(META, key, "the catalog never goes")),
@@ -383,7 +381,7 @@ impl Catalog {
         }
     }
 
-    /// What a home's log on a node needs so that it has the groups that it should have: `there` are those it has.
+    /// Returns the effects that make a log directory of `node` match the catalog. `existing` lists the groups that it contains.
     #[must_use]
     pub fn reconcile(&self, node: u64, home: Home, there: &[GroupId]) -> Vec<Effect> {
         let mut effects = Vec::new();
@@ -448,7 +446,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Checks how many partitions and replicas a new topic is to have, and where.
+    /// Validates the partition count, replication factor and assignment of a new topic.
     fn check_new(&self, request: &CreateTopic) -> Result<NewReplicas, CatalogError> {
         let CreateTopic { name, placements, .. } = request;
         if !placements.is_empty() {
@@ -470,7 +468,7 @@ impl Catalog {
         Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) }
     }
 
-    /// New partitions over so many homes.
+    /// Allocates new partitions across `log_dirs` log directories.
     fn new_partitions(&self, ids: &mut Ids, replicas: &NewReplicas, own: &[Partition], homes: u16) -> Vec<Partition> {
         let count = replicas.partitions();
         let homes = usize::from(homes.max(1));
@@ -516,7 +514,7 @@ impl Catalog {
         }
         let survives = |p: &Partition| topic.partitions.iter().any(|is| (is.group, is.home) == (p.group, p.home));
         let mut effects = Vec::new();
-        // Replayed over a compacted topic, the record of a deleted topic may be missing between two of the same name.
+        // Compaction may have removed the tombstone between two topics of the same name.
         for p in old.iter().flat_map(|t| &t.partitions).filter(|p| !survives(p)) {
             self.groups.remove(&p.group);
             effects.push(Effect::Drop(p.home, p.group));
@@ -547,8 +545,9 @@ impl Catalog {
     }
 }
 
-/// Checks `min.insync.replicas`. A batch is acknowledged with `acks=all` once a majority of the replicas has synced it, and does not wait for more of them. If more are
-/// asked for than there are, such batches are refused, as in Kafka.
+/// Validates `min.insync.replicas`.
+///
+/// A batch with `acks=all` is acknowledged once a majority of the replicas has synced it, so a larger value cannot be honoured. A value above the replica count is accepted and, as in Kafka, makes such batches fail.
 fn check_insync(settings: &TopicSettings, replicas: usize) -> Result<(), CatalogError> {
     let majority = replicas / 2 + 1;
     if settings.insync_min <= majority || settings.insync_min > replicas {

@@ -23,7 +23,7 @@ pub fn check(name: &str) -> Result<(), CatalogError> {
     }
 }
 
-/// A foreign text, cut to what an error message bears.
+/// Truncates untrusted text for use in an error message.
 pub(super) fn shorten(text: &str) -> String {
     const CHARS_MAX: usize = 80;
     if text.chars().count() <= CHARS_MAX {

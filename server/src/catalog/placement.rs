@@ -1,14 +1,13 @@
-//! Where new partitions go. Pure: the same arguments give the same answer on every node.
+//! Placement of partitions and replicas. Pure and deterministic across nodes.
 
 use super::Home;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Places `count` new partitions of one topic on journal homes.
+/// Assigns `count` new partitions of one topic to log directories.
 ///
-/// `load[h]` is how many partitions of any topic home `h` has, `own[h]` how many of this topic. A topic is spread evenly
-/// first (its own load is what its clients feel), then the emptier home wins, then the lower number.
+/// `load[d]` is the number of partitions in directory `d`, and `own[d]` the number of those that belong to this topic. Spreading the topic evenly comes first, because that is what its clients notice. Ties go to the emptier directory, then to the lower number.
 ///
-/// Both slices have one entry per home, at least one.
+/// Both slices have one entry per log directory, at least one.
 #[must_use]
 pub fn place(count: u32, load: &[usize], own: &[usize]) -> Vec<Home> {
     assert!(!load.is_empty() && load.len() == own.len(), "a node has at least one core, and both counts cover all of them");
@@ -28,19 +27,20 @@ pub fn place(count: u32, load: &[usize], own: &[usize]) -> Vec<Home> {
     homes
 }
 
-/// What a node has to bear already.
+/// The current load of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeLoad {
-    /// Where it stands; empty for nowhere in particular.
+    /// The node's rack; empty for none.
     pub rack: String,
-    /// Replicas.
+    /// Number of replicas.
     pub replicas: usize,
-    /// Of those, the ones that should lead.
+    /// Number of replicas that are preferred leaders.
     pub leaders: usize,
 }
 
-/// Chooses nodes for a partition so that it has `replication` of them, those in `kept` included and first: other racks before other nodes, then
-/// whoever has least. The first of a new partition should lead, and is one that leads least. Counts what it chooses.
+/// Extends `kept` to `replication` nodes and adds the chosen ones to the loads in `nodes`.
+///
+/// Prefers unused racks, then the nodes with the fewest replicas. The first node of a new partition is its preferred leader and is one with the fewest leaders.
 pub fn spread(nodes: &mut BTreeMap<u64, NodeLoad>, kept: &[u64], replication: usize) -> Vec<u64> {
     let mut all = kept.to_vec();
     while all.len() < replication {
@@ -60,8 +60,7 @@ pub fn spread(nodes: &mut BTreeMap<u64, NodeLoad>, kept: &[u64], replication: us
     all
 }
 
-/// A node that should have the replica at `at` of a partition instead of the one that has it, if that makes loads more even and puts it
-/// into no rack where the partition is already. Counts it.
+/// Returns a node to which replica `at` should move, if that evens out the load without reducing rack diversity. Updates the loads in `nodes`.
 pub fn better(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) -> Option<u64> {
     let from = nodes.get(&all[at])?.clone();
     let others = || all.iter().enumerate().filter(|(n, _)| *n != at).filter_map(|(_, node)| nodes.get(node));
@@ -80,7 +79,7 @@ pub fn better(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) -> Op
     Some(to)
 }
 
-/// Which of a partition's nodes should lead it instead of the first, if that makes loads more even. Counts it.
+/// Returns the index of a replica that should become the preferred leader, if that evens out the load. Updates the loads in `nodes`.
 pub fn better_leader(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64]) -> Option<usize> {
     let leads = |node: &u64| nodes.get(node).map(|load| load.leaders);
     let first = leads(all.first()?)?;

@@ -1,10 +1,10 @@
-//! Quotas: of client ids, of users, and of client ids of users.
+//! Quotas per client id, per user, and per user and client id.
 
 use super::{Catalog, CatalogError, Plan, names, records};
 use crate::security::USER_BYTES_MAX;
 use millpond_wire::messages::AlterQuota;
 
-/// Most quotas.
+/// Maximum number of quotas.
 pub const QUOTAS_MAX: usize = 10_000;
 /// Longest client id of a quota, in bytes.
 pub const CLIENT_ID_BYTES_MAX: usize = 255;
@@ -19,24 +19,24 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// Whether it limits nothing.
+    /// Returns whether neither rate is limited.
     #[must_use]
     pub fn is_unlimited(self) -> bool {
         self == Self::default()
     }
 }
 
-/// Whose quota it is: a client id's, a user's, or that of a client id of a user; never nobody's. An empty name stands for all that have none of their own.
+/// The entity that a quota applies to: a client id, a user, or both. At least one is set. An empty name denotes the default entity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Whose {
-    /// The user, if it is one's.
+    /// The user, if the quota is per user.
     pub user: Option<String>,
-    /// The client id, if it is one's; without it a quota is of all clients of a user together.
+    /// The client id. If `None`, all clients of the user share the quota.
     pub client: Option<String>,
 }
 
 impl Whose {
-    /// That of a client id, whoever uses it.
+    /// Returns the entity for a client id, regardless of user.
     #[must_use]
     pub fn client(client: &str) -> Self {
         Self { user: None, client: Some(client.to_owned()) }
@@ -50,7 +50,7 @@ impl From<&AlterQuota> for Whose {
     }
 }
 
-/// A quota as it is told and asked for.
+/// Converts a quota to its wire representation.
 #[must_use]
 pub fn to_wire(whose: &Whose, quota: Quota) -> AlterQuota {
     AlterQuota {
@@ -68,19 +68,19 @@ impl Catalog {
         self.quotas.iter().map(|(whose, quota)| (whose, *quota))
     }
 
-    /// What is limited for somebody, nothing if there is no quota of exactly that.
+    /// Returns the quota set for exactly this entity, or an unlimited one.
     #[must_use]
     pub fn quota(&self, whose: &Whose) -> Quota {
         self.quotas.get(whose).copied().unwrap_or_default()
     }
 
-    /// Sets or takes away a quota.
+    /// Plans setting or removing a quota.
     pub fn plan_quota(&self, request: &AlterQuota) -> Result<Plan, CatalogError> {
         let whose = Whose::from(request);
         if request.client_id.len() > CLIENT_ID_BYTES_MAX {
             return Err(CatalogError::BadClientId { len: request.client_id.len(), max: CLIENT_ID_BYTES_MAX });
         }
-        // The user need not be there: as in Kafka, a quota may come first.
+        // As in Kafka, a quota can be set before the user exists.
         if let Some(user) = whose.user.as_ref().filter(|user| user.len() > USER_BYTES_MAX || user.chars().any(char::is_control)) {
             let why = format!("a name has at most {USER_BYTES_MAX} bytes, and no control characters");
             return Err(CatalogError::BadUser { name: names::shorten(user), why });
@@ -96,7 +96,7 @@ impl Catalog {
         Ok(Plan { records: vec![records::quota(&whose, quota)], topic: None })
     }
 
-    /// Takes over what is limited for somebody.
+    /// Stores the quota of an entity, or removes it if it is unlimited.
     pub(super) fn put_quota(&mut self, whose: &Whose, quota: Quota) {
         if quota.is_unlimited() {
             self.quotas.remove(whose);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_kept_by_whose_it_is() {
+    fn quotas_are_stored_per_entity() {
         let mut catalog = Catalog::default();
         let names = [None, Some(""), Some("ann"), Some("a/\"b\"")];
         let all: Vec<AlterQuota> = names
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_nobody_can_have_are_refused() {
+    fn invalid_entity_names_are_rejected() {
         let catalog = Catalog::default();
         let long = "x".repeat(CLIENT_ID_BYTES_MAX + 1);
         for (user, client) in [(None, Some(&*long)), (Some(&*long), None), (Some("a\0b"), Some("c"))] {

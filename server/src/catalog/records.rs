@@ -1,4 +1,4 @@
-//! What the catalog writes into `__meta`: JSON, since people read it when something is wrong.
+//! Format of the catalog's records in `__meta`. They are JSON so that operators can read them when troubleshooting.
 //!
 //! ```text
 //!   key              value
@@ -13,11 +13,17 @@
 //!   ids              {"v":1,"group":19,"topic":4,"producer":2000,"node":2,"replica":7,"epoch":7,"deleted":5}
 //! ```
 //!
-//! `<m>` is a mechanism, such as `SCRAM-SHA-256`; salts and keys are written in hexadecimal digits. An ACL is all
-//! in its key: `acl/["topic","literal","orders","User:ann","*","read","allow"]`. A quota of a user is at `user-quota/["ann",null]`, one of a client id of hers at `user-quota/["ann","app"]`. A
-//! partition is `[group, home]`, its number is its place in the list, and so are its replicas, each `[id, node]`; there are none where all
-//! partitions are alone. Which attempt has made a topic is said where whoever asked has said it. `reduced_from` is how many replicas a topic has again once there are nodes for them. A node that is being replaced says by which, in `replaced_by`. `meta` says with which replicas the catalog's own group began. `ids` holds
-//! the next free number of each kind: numbers are never given twice, even after what bore them is gone. An unknown `v` is refused, never guessed.
+//! - `<m>` is a mechanism, such as `SCRAM-SHA-256`. Salts and keys are hexadecimal.
+//! - An ACL is stored entirely in its key: `acl/["topic","literal","orders","User:ann","*","read","allow"]`.
+//! - A user's quota has the key `user-quota/["ann",null]`, or `user-quota/["ann","app"]` for one client id.
+//! - `partitions` and `replicas` are indexed by partition number. A partition is `[group, log directory]`, a replica `[id, node]`. `replicas` is omitted if all partitions are unreplicated.
+//! - `attempt` is the idempotency token of the create request, if it had one.
+//! - `reduced_from` is the replication factor to restore once there are enough nodes.
+//! - `replaced_by` names the successor of a node that is being replaced.
+//! - `meta` lists the initial members of the catalog's Raft group.
+//! - `ids` holds the next free id of each kind. Ids are never reused, even after a deletion.
+//!
+//! A record with an unknown version `v` is rejected.
 
 use super::{CatalogError, FOUNDER, Home, Ids, META, Node, Partition, Quota, Replica, Replicas, Topic, TopicSettings, Whose};
 use crate::{
@@ -34,13 +40,13 @@ use std::collections::BTreeMap;
 
 const VERSION: u32 = 1;
 
-/// What a record says.
+/// A decoded `__meta` record.
 #[derive(Debug)]
 pub(super) enum Said {
     Topic(String, Option<Topic>),
     Quota(Whose, Option<Quota>),
     User(String, Mechanism, Option<Credential>),
-    /// Whether it is there.
+    /// An ACL and whether it is present (`false` for a tombstone).
     Acl(Acl, bool),
     Ids(Ids),
     Node(u64, Option<Node>),
@@ -230,7 +236,7 @@ pub(super) fn meta_first(first: &[Replica]) -> Record {
     Record { key: Bytes::from_static(b"meta"), value: Some(json(&MetaValue { v: VERSION, first: first.to_vec() })) }
 }
 
-/// Reads one record back.
+/// Decodes one record.
 pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> {
     let bad = |why: String| BadRecord::new(META, key, why);
     let text = std::str::from_utf8(key).map_err(|_| bad("the key is not text".into()))?;

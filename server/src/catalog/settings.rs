@@ -1,8 +1,6 @@
-//! Settings of a topic, by Kafka's names: what each may be, what it is if nobody says, and what it means.
+//! Topic settings under Kafka's names, with their valid values, defaults and help texts.
 //!
-//! Only what differs from the defaults is written down, so a better default reaches old topics too. What every setting of
-//! [`SPECS`] promises is kept: most have effect, and some of Kafka's (of its files, of syncing, of elections) hold here whatever is asked for, and take no value
-//! of which that would not be true. A name that is not listed is refused, never stored and ignored.
+//! Only overrides are stored, so a changed default also applies to existing topics. Every setting in [`SPECS`] is honoured. Most take effect; some of Kafka's (on files, syncing and elections) are satisfied by design and reject values for which that would not be true. An unknown name is rejected rather than stored and ignored.
 
 use super::{CatalogError, names::shorten};
 use millpond_log::GroupConfig;
@@ -10,7 +8,7 @@ use millpond_runtime::limits::{BATCH_BYTES_LIMIT, BATCH_BYTES_MAX};
 use millpond_wire::messages::Setting;
 use std::collections::BTreeMap;
 
-/// What values a setting takes.
+/// The valid values of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Values {
     /// A whole number within bounds, both included.
@@ -24,7 +22,7 @@ pub enum Values {
     Ratio,
     /// One of these words.
     Word(&'static [&'static str]),
-    /// `false`. Why `true` is refused.
+    /// Only `false`. Holds the reason why `true` is rejected.
     False(&'static str),
     /// One or more of these words, separated by commas.
     Words(&'static [&'static str]),
@@ -37,27 +35,27 @@ pub enum Values {
 pub struct Spec {
     /// Kafka's name.
     pub name: &'static str,
-    /// What it may be.
+    /// Valid values.
     pub values: Values,
-    /// What it is if nobody says.
+    /// Default value.
     pub default: &'static str,
-    /// What it does, for help texts.
+    /// Description for help texts.
     pub help: &'static str,
 }
 
 const WEEK_MS: &str = "604800000";
 const DAY_MS: &str = "86400000";
 const HOUR_MS: &str = "3600000";
-/// 1 GiB, as Kafka has it.
+/// 1 GiB, as in Kafka.
 const SEGMENT_BYTES: &str = "1073741824";
-/// Largest segment, whatever is set.
+/// Upper bound on the effective `segment.bytes`.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// Least age at which a segment is sealed, whatever is set.
+/// Lower bound on the effective `segment.ms`.
 const SEGMENT_MS_MIN: u64 = 1_000;
 /// `BATCH_BYTES_MAX`.
 const MESSAGE_BYTES: &str = "1048588";
 
-/// Every setting there is, by name.
+/// All topic settings, sorted by name.
 pub const SPECS: &[Spec] = &[
     Spec {
         name: "cleanup.policy",
@@ -267,13 +265,13 @@ pub const SPECS: &[Spec] = &[
     },
 ];
 
-/// The settings of one topic: checked, and ready to use.
+/// The validated and parsed settings of one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSettings {
     overrides: BTreeMap<&'static str, String>,
-    /// Age in ms past which records go; `None` for never.
+    /// Age in ms after which records are deleted; `None` for no limit.
     pub retention_ms: Option<u64>,
-    /// Size of a partition in bytes past which its oldest segments go; `None` for no limit.
+    /// Partition size in bytes above which the oldest segments are deleted; `None` for no limit.
     pub retention_bytes: Option<u64>,
     /// Size in bytes at which a segment is sealed.
     pub segment_bytes: u64,
@@ -291,7 +289,7 @@ pub struct TopicSettings {
     pub max_compaction_lag_ms: u64,
     /// The part of a compacted topic that must be new before it is compacted again, in millionths.
     pub min_dirty_millionths: u32,
-    /// How long a silent producer's sequence numbers are remembered, in ms.
+    /// Retention of an idle producer's sequence numbers, in ms.
     pub producer_expiry_ms: u64,
     /// Largest batch accepted, in bytes.
     pub message_bytes_max: usize,
@@ -301,7 +299,7 @@ pub struct TopicSettings {
     pub timestamp_before_max_ms: i64,
     /// How far a record's timestamp may be ahead of the server's clock, in ms.
     pub timestamp_after_max_ms: i64,
-    /// How many replicas must have what is acknowledged to all. A majority has it: it is for the catalog to see that this is enough.
+    /// `min.insync.replicas`. Writes with `acks=all` always reach a majority; the catalog checks that this is sufficient.
     pub insync_min: usize,
 }
 
@@ -317,7 +315,7 @@ impl TopicSettings {
         Self::default().with(pairs)
     }
 
-    /// These settings with some changed. An empty value takes a setting back to its default.
+    /// Returns a copy with the given settings changed. An empty value resets a setting to its default.
     pub fn with<'a>(&self, pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, CatalogError> {
         let mut overrides = self.overrides.clone();
         for (name, value) in pairs {
@@ -331,12 +329,12 @@ impl TopicSettings {
         Self::build(overrides)
     }
 
-    /// What differs from the defaults, by name.
+    /// Returns the explicitly set values, sorted by name.
     pub fn overrides(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.overrides.iter().map(|(name, value)| (*name, value.as_str()))
     }
 
-    /// All settings in force, as the wire has them.
+    /// Returns all effective settings in their wire representation.
     #[must_use]
     pub fn to_wire(&self) -> Vec<Setting> {
         SPECS
@@ -349,7 +347,7 @@ impl TopicSettings {
             .collect()
     }
 
-    /// The value in force of the setting of this name.
+    /// Returns the effective value of a setting.
     #[must_use]
     pub fn value(&self, name: &str) -> Option<&str> {
         find(name).ok().map(|spec| self.text(spec))
@@ -422,7 +420,7 @@ fn find(name: &str) -> Result<&'static Spec, CatalogError> {
     SPECS.iter().find(|spec| spec.name == name).ok_or_else(|| CatalogError::UnknownSetting { name: shorten(name) })
 }
 
-/// The value as it is stored: checked, and always spelled the same way.
+/// Validates a value and returns the canonical form in which it is stored.
 fn canonical(spec: &Spec, value: &str) -> Result<String, CatalogError> {
     let bad = |why: String| CatalogError::BadSetting { name: spec.name.into(), value: shorten(value), why };
     match spec.values {

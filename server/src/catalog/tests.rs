@@ -48,7 +48,7 @@ fn defaults_are_valid() {
 }
 
 #[test]
-fn settings_of_kafka_are_kept_unless_they_would_mislead() {
+fn kafka_settings_are_accepted_unless_misleading() {
     let kept = [
         ("min.insync.replicas", "2"),
         ("unclean.leader.election.enable", "false"),
@@ -88,7 +88,7 @@ fn settings_of_kafka_are_kept_unless_they_would_mislead() {
     let plan = catalog.plan_create(&insync("two", 3, "2"), 1).expect("a majority");
     apply(&mut catalog, &plan);
     assert!(matches!(catalog.plan_create(&insync("t", 3, "3"), 1), Err(CatalogError::BadSetting { .. })));
-    // As in Kafka, such topics take no batches with acks=all.
+    // As in Kafka, such topics can be created but reject batches with acks=all.
     for (replication, n) in [(1, "2"), (2, "3")] {
         assert!(catalog.plan_create(&insync("t", replication, n), 1).is_ok(), "{n} of {replication}");
     }
@@ -98,14 +98,14 @@ fn settings_of_kafka_are_kept_unless_they_would_mislead() {
 }
 
 #[test]
-fn creating_gives_groups_of_their_own_on_all_homes() {
+fn create_spreads_new_groups_over_all_log_dirs() {
     let mut catalog = Catalog::new();
     let plan = catalog.plan_create(&create("a", 4, &[]), 2).expect("valid");
     assert!(catalog.topic("a").is_none(), "a plan changes nothing");
     let effects = apply(&mut catalog, &plan);
     assert_eq!(effects.len(), 4);
     let topic = catalog.topic("a").expect("created");
-    // Home 0 has the catalog itself, so the first partition goes to the other one.
+    // Log directory 0 holds the catalog, so the first partition goes to directory 1.
     assert_eq!(topic.partitions.iter().map(|p| p.home.0).collect::<Vec<_>>(), [1, 0, 1, 0]);
     assert_eq!(topic.partitions.iter().map(|p| p.group.0).collect::<Vec<_>>(), [16, 17, 18, 19]);
     assert_eq!(catalog.partition_of(GroupId(18)).map(|(t, n)| (t.name.as_str(), n)), Some(("a", 2)));
@@ -126,7 +126,7 @@ fn names_follow_kafkas_rules() {
 }
 
 #[test]
-fn settings_are_checked_and_errors_say_what_is_possible() {
+fn setting_errors_name_the_valid_values() {
     let refuse = |name: &str, value: &str| TopicSettings::new([(name, value)]).expect_err("refused");
     let similar = refuse("retention", "1").advice();
     assert!(similar.starts_with("did you mean ") && similar.contains("retention.ms"), "{similar}");
@@ -145,7 +145,7 @@ fn settings_are_checked_and_errors_say_what_is_possible() {
 }
 
 #[test]
-fn creating_twice_is_refused_or_fine_as_asked() {
+fn duplicate_create_fails_unless_if_not_exists() {
     let catalog = made("a", 1, &[]);
     assert_eq!(catalog.plan_create(&create("a", 1, &[]), 2), Err(CatalogError::TopicExists { name: "a".into() }));
     let again = CreateTopic { if_not_exists: true, ..create("a", 3, &[]) };
@@ -157,9 +157,9 @@ fn creating_twice_is_refused_or_fine_as_asked() {
     assert!(!plan.changes() && plan.topic.is_some());
 }
 
-/// Whoever repeats an attempt is given what that has made, over a restart, too; nobody else is.
+/// A retry with the same attempt token returns the created topic, also after a restart. Any other token fails.
 #[test]
-fn an_attempt_makes_one_topic() {
+fn create_is_idempotent_per_attempt() {
     let mut catalog = Catalog::new();
     let attempt = |attempt| CreateTopic { attempt, ..create("a", 2, &[]) };
     let plan = catalog.plan_create(&attempt(7), 2).expect("valid");
@@ -178,9 +178,9 @@ fn an_attempt_makes_one_topic() {
     assert!(catalog.plan_create(&nobodys, 2).is_err(), "0 is no attempt");
 }
 
-/// A request that is late on its way neither brings back what was deleted meanwhile nor deletes what was created meanwhile.
+/// A delayed request neither recreates a topic deleted in the meantime nor deletes one created in the meantime.
 #[test]
-fn what_goes_by_how_it_was_is_refused() {
+fn requests_based_on_stale_metadata_are_rejected() {
     let mut catalog = made("a", 1, &[]);
     let (first, as_of) = (catalog.topic("a").expect("there").topic_id, catalog.epoch());
     let late = CreateTopic { if_not_exists: true, as_of, ..create("a", 1, &[]) };
@@ -218,7 +218,7 @@ fn altering_grows_and_sets_and_never_shrinks() {
 }
 
 #[test]
-fn numbers_are_never_given_twice() {
+fn ids_are_never_reused() {
     let mut catalog = made("a", 2, &[]);
     let old = catalog.topic("a").expect("there").clone();
     let plan = catalog.plan_delete(&delete("a")).expect("there");
@@ -235,12 +235,12 @@ fn numbers_are_never_given_twice() {
 }
 
 #[test]
-fn a_restart_makes_good_what_a_crash_left_undone() {
+fn reconcile_completes_changes_interrupted_by_crash() {
     let mut catalog = made("a", 2, &[]);
     let plan = catalog.plan_bootstrap(2);
     apply(&mut catalog, &plan);
     assert!(!catalog.plan_bootstrap(2).changes());
-    // Home 1 should have 16 (a-0) and 18 (offsets-0); it lost the creation of 18 and the drop of 99.
+    // Log directory 1 should have 16 (a-0) and 18 (offsets-0). It missed the creation of 18 and the drop of 99.
     let effects = catalog.reconcile(FOUNDER, Home(1), &[GroupId(16), GroupId(99)]);
     let short: Vec<_> = effects
         .iter()
@@ -313,7 +313,7 @@ fn new_partitions_begin_on_the_nodes_that_they_are_assigned_to() {
 }
 
 #[test]
-fn a_broken_replica_gets_a_successor_on_its_node_where_the_others_are_a_majority() {
+fn broken_replica_is_rebuilt_only_if_others_form_majority() {
     let mut catalog = cluster(3);
     for (name, replication) in [("t", 3), ("two", 2)] {
         let topic = CreateTopic { replication, ..create(name, 2, &[]) };
@@ -331,19 +331,19 @@ fn a_broken_replica_gets_a_successor_on_its_node_where_the_others_are_a_majority
     assert!(new.node == old.node && new.id > old.id, "{after:?}");
     assert!(before.wanted.iter().zip(&after.wanted).all(|(b, a)| b == a || *b == old) && after.now == before.now, "{after:?}");
     assert_eq!(partition(&catalog, "t").lives_on(old.node), Lives::Replica(new.id), "the new one is to be there");
-    // Told again, and late: nothing is left to do.
+    // A late duplicate report is a no-op.
     assert!(!catalog.plan_renew(&[(group, old)]).changes());
-    // Once it is done the successor may break as well.
+    // After the rebuild, the new replica can be rebuilt in turn.
     let plan = catalog.plan_moved(&[(group, after.wanted.clone())]);
     apply(&mut catalog, &plan);
     assert!(replicas(&catalog, "t").is_settled() && catalog.plan_renew(&[(group, new)]).changes());
-    // The other one of two is no majority: it could not take in anybody.
+    // One of two replicas is not a majority and could not add a member.
     let lone = (partition(&catalog, "two").group, replicas(&catalog, "two").wanted[0]);
     assert!(!catalog.plan_renew(&[lone]).changes());
 }
 
 #[test]
-fn a_lost_node_is_replaced_one_for_one_and_goes_when_it_has_nothing() {
+fn lost_node_is_replaced_and_removed_once_empty() {
     let mut catalog = cluster(3);
     let plan = catalog.plan_create(&create("t", 6, &[]), 1).expect("valid");
     apply(&mut catalog, &plan);
@@ -354,19 +354,19 @@ fn a_lost_node_is_replaced_one_for_one_and_goes_when_it_has_nothing() {
     let expected: Vec<Vec<u64>> = before.iter().map(|all| all.iter().map(|n| if *n == 2 { 4 } else { *n }).collect()).collect();
     assert_eq!(wanted(&catalog, "t"), expected, "in the same places");
     assert_eq!(catalog.node(2).map(|n| (n.state, n.replaced_by)), Some((NodeState::Leaving, Some(4))));
-    // The answer was lost, and it asks again; another one is another.
+    // A retry after a lost response gets the same id; a different node gets a new one.
     let (again, plan) = catalog.plan_replacement(2, node(7777)).expect("it is known");
     assert!(again == 4 && !plan.changes());
     assert_eq!(catalog.plan_replacement(2, node(8888)).expect("it is known").0, 5);
     assert!(matches!(catalog.plan_replacement(9, node(8888)), Err(CatalogError::UnknownNode { node: 9 })));
-    // Its replicas are still there, as far as was told.
+    // The catalog still lists replicas on the lost node.
     assert!(!catalog.plan_heal().changes() || catalog.plan_node_gone(2).is_err());
     heal(&mut catalog);
     assert_eq!(catalog.nodes().map(|(id, _)| id).collect::<Vec<_>>(), [1, 3, 4]);
     assert_eq!(wanted(&catalog, "t"), expected);
 }
 
-/// Carries out what is planned, until nothing is left to do.
+/// Completes reassignments and applies repair plans until none is left.
 fn heal(catalog: &mut Catalog) {
     for _ in 0..100 {
         let groups: Vec<_> = catalog.topics().filter(|t| t.name != META).flat_map(|t| &t.partitions).cloned().collect();
@@ -392,7 +392,7 @@ fn decommission(catalog: &mut Catalog, id: u64) {
 }
 
 #[test]
-fn topics_get_their_replicas_back_when_there_are_nodes_again() {
+fn replication_factor_is_restored_when_nodes_join() {
     let mut catalog = cluster(3);
     for (name, replication) in [("three", 3), ("two", 2), ("lowered", 3)] {
         let plan = catalog.plan_create(&CreateTopic { replication, ..create(name, 2, &[]) }, 1).expect("valid");
@@ -410,16 +410,15 @@ fn topics_get_their_replicas_back_when_there_are_nodes_again() {
 }
 
 #[test]
-fn a_founder_that_was_taken_out_is_no_member_again() {
+fn removed_founder_cannot_register_again() {
     let mut catalog = cluster(3);
     decommission(&mut catalog, FOUNDER);
     assert!(matches!(catalog.plan_node(Some(FOUNDER), node(7400)), Err(CatalogError::TakenOut { node: FOUNDER })));
 }
 
-/// What is wanted changes before it was reached: whoever was wanted may be a voter by then, and keeps its log until what there is was told. And it is planned
-/// anew though it was not reached, since the node that it waits for may be lost.
+/// If the target changes during a reassignment, a former target may already be a voter and keeps its log until the membership is reported. Planning must not wait for the reassignment, because its target node may be lost.
 #[test]
-fn a_plan_that_is_overtaken_takes_no_log_away() {
+fn superseded_reassignment_drops_no_log() {
     let mut catalog = cluster(5);
     let three = CreateTopic { replication: 3, ..create("t", 1, &[]) };
     let plan = catalog.plan_create(&three, 1).expect("valid");
@@ -451,9 +450,9 @@ fn a_plan_that_is_overtaken_takes_no_log_away() {
     assert!(replicas(&catalog).is_settled());
 }
 
-/// A node that has a replica cannot have another one of the same group before that is gone, and it goes only once those that are wanted are there.
+/// A node cannot get a second replica of a group until the first is removed, which happens only after all target replicas have joined.
 #[test]
-fn spreading_over_new_nodes_wants_no_second_replica_where_there_is_one() {
+fn rebalance_never_targets_second_replica_on_a_node() {
     for partitions in 1..40 {
         let mut catalog = cluster(3);
         let plan = catalog.plan_create(&create("t", partitions, &[]), 1).expect("valid");
@@ -479,7 +478,7 @@ fn spreading_over_new_nodes_wants_no_second_replica_where_there_is_one() {
 }
 
 #[test]
-fn replicas_are_put_where_they_are_asked_for_and_stay_where_they_are_if_not() {
+fn reassignment_moves_only_the_requested_partitions() {
     let mut catalog = cluster(4);
     let two = CreateTopic { replication: 2, ..create("t", 2, &[]) };
     let plan = catalog.plan_create(&two, 1).expect("valid");
@@ -497,7 +496,7 @@ fn replicas_are_put_where_they_are_asked_for_and_stay_where_they_are_if_not() {
     let replicas = |catalog: &Catalog| catalog.topic("t").expect("created").partitions[1].replicas.clone().expect("it has some");
     let is = replicas(&catalog);
     assert!(!is.is_settled() && is.wanted[1] == is.now[0], "who stays is the same replica: {is:?}");
-    // Asked again, nothing changes; given up, whoever is on the way keeps its log until what there is was told.
+    // A retry is a no-op. After a cancellation, joining replicas keep their logs until the membership is reported.
     assert!(!catalog.plan_alter(&put(1, &to), 1).expect("valid").changes());
     let plan = catalog.plan_alter(&put(1, &[]), 1).expect("valid");
     apply(&mut catalog, &plan);
@@ -512,7 +511,7 @@ fn replicas_are_put_where_they_are_asked_for_and_stay_where_they_are_if_not() {
 }
 
 #[test]
-fn a_node_that_is_to_stay_is_not_replaced_any_more() {
+fn returning_node_to_service_cancels_replacement() {
     let mut catalog = cluster(3);
     let (_, plan) = catalog.plan_replacement(2, node(7777)).expect("it is known");
     apply(&mut catalog, &plan);
@@ -522,7 +521,7 @@ fn a_node_that_is_to_stay_is_not_replaced_any_more() {
 }
 
 #[test]
-fn foreign_records_are_refused_never_guessed() {
+fn invalid_records_are_rejected() {
     let mut catalog = made("a", 1, &[]);
     let before = catalog.clone();
     for (key, value) in [
@@ -594,7 +593,7 @@ fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> Catalog {
 }
 
 proptest! {
-    /// Replaying gives the same catalog, with and without compaction, and the effects tell the homes the same story.
+    /// Replay yields the same catalog with and without compaction, and the effects keep the log directories consistent with it.
     #[test]
     fn replay_equals_state(steps in steps()) {
         let mut catalog = Catalog::new();

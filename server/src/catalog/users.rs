@@ -1,32 +1,32 @@
-//! Users, and what is kept of their passwords: for each of them one credential or more, each for a mechanism of its own.
+//! Users and their SCRAM credentials. Each user has at least one credential, and at most one per mechanism.
 
 use super::{Catalog, CatalogError, Plan, names, records};
 use crate::security::{Credential, Mechanism, USER_BYTES_MAX};
 use millpond_wire::messages::{AlterUser, UserCredential};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most credentials of all users together.
+/// Maximum number of credentials across all users.
 pub const CREDENTIALS_MAX: usize = 20_000;
 
 impl Catalog {
-    /// What is kept of a user's password for a mechanism.
+    /// Returns a user's credential for a mechanism.
     #[must_use]
     pub fn credential(&self, user: &str, mechanism: Mechanism) -> Option<&Credential> {
         self.users.get(user)?.get(&mechanism)
     }
 
-    /// All users by name, with what is kept of each.
+    /// Returns all users with their credentials, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = (&str, &BTreeMap<Mechanism, Credential>)> {
         self.users.iter().map(|(name, kept)| (name.as_str(), kept))
     }
 
-    /// What is kept of one user.
+    /// Returns the credentials of one user.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&BTreeMap<Mechanism, Credential>> {
         self.users.get(name)
     }
 
-    /// Changes what is kept of a user.
+    /// Plans a change of a user's credentials.
     pub fn plan_user(&self, request: &AlterUser) -> Result<Plan, CatalogError> {
         let name = &request.name;
         let bad = |why: String| CatalogError::BadUser { name: names::shorten(name), why };
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn users_come_change_and_go() {
+    fn users_are_created_updated_and_deleted() {
         let mut catalog = Catalog::new();
         let (short, long) = (Mechanism::ScramSha256, Mechanism::ScramSha512);
         apply(&mut catalog, &alter("a/b=c,d", vec![kept(short, 0x0f), kept(long, 0xf0)], &[]));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn users_that_cannot_be_are_refused() {
+    fn invalid_users_are_rejected() {
         let catalog = Catalog::new();
         let refuse = |request: &AlterUser| catalog.plan_user(request).expect_err("refused").to_string();
         let good = kept(Mechanism::ScramSha256, 1);

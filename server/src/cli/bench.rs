@@ -1,4 +1,4 @@
-//! `millpond bench` and `millpond demo`: the harness, which is a crate of its own.
+//! `millpond bench` and `millpond demo`: entry points to the benchmark crate.
 
 use super::{
     Global,
@@ -18,7 +18,7 @@ pub(super) fn demo(args: &DemoArgs, global: &Global) -> Result {
     millpond_bench::demo(args, &common(global)).map_err(|e| failed(&e))
 }
 
-/// The whole chain of what went wrong, on one line.
+/// Converts an error into a failure that shows its whole cause chain on one line.
 fn failed(error: &anyhow::Error) -> Fail {
     Fail::new(format!("{error:#}"), "")
 }

@@ -1,7 +1,6 @@
-//! `millpond certificate`: an authority for the nodes of a cluster, one for its clients, and certificates that they sign.
+//! `millpond certificate`: creates the node and client certificate authorities (CAs), and certificates signed by them.
 //!
-//! The first signs for nodes alone: whoever shows such a certificate is taken for one (`millpond serve --tls-node-ca`). Clients trust the same authority to know
-//! whom they talk to. The other one signs for clients (`--tls-client-ca`), and has files of other names, so that a client does not become a node by a slip.
+//! The node CA signs only node certificates: any peer that presents one is trusted as a node (`millpond serve --tls-node-ca`). Clients use the same CA to verify servers. The client CA (`--tls-client-ca`) uses different file names, so that a client is not given a node certificate by mistake.
 
 use super::{
     fail::{Fail, Result},
@@ -21,11 +20,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What an authority calls itself, and its files. Two of the same name are told apart by their keys.
+/// The common name and file name of a CA. CAs with the same name are distinguished by their keys.
 struct Kind {
     name: &'static str,
     file: &'static str,
-    /// Makes one.
+    /// The command that creates this CA.
     command: &'static str,
 }
 
@@ -149,7 +148,7 @@ impl Client {
 }
 
 impl Kind {
-    /// What every certificate of the authority says of it.
+    /// Returns the CA's certificate parameters, which also identify it as an issuer.
     fn params(&self) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -159,7 +158,7 @@ impl Kind {
         params
     }
 
-    /// Signs for whoever is called this. Where the certificate is, its key, and the authority's certificate.
+    /// Issues a certificate for `name`. Returns the paths of the certificate, its key and the CA certificate.
     fn sign(
         &self,
         mut params: CertificateParams,
@@ -195,7 +194,7 @@ fn failed(doing: &str, error: &rcgen::Error) -> Fail {
     Fail::new(format!("cannot {doing}: {error}"), "")
 }
 
-/// Good from yesterday on, since clocks differ.
+/// Sets the validity period. It starts yesterday to tolerate clock skew.
 fn valid_for(params: &mut CertificateParams, days: i64) -> Result {
     let today = Zoned::now();
     let day = |days: i64| -> Result<_> {
@@ -207,10 +206,10 @@ fn valid_for(params: &mut CertificateParams, days: i64) -> Result {
     Ok(())
 }
 
-/// Writes a certificate and its key, which only its owner may read. Never over another one.
+/// Writes a certificate and its key, which only the owner can read. Never overwrites a file.
 fn put(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(PathBuf, PathBuf)> {
     fs::create_dir_all(dir).map_err(|e| Fail::io(format_args!("make {}", dir.display()), &e))?;
-    // Colons and slashes are not for names of files.
+    // Replace characters that are unsafe in file names.
     let name = name.replace(['/', ':', '*'], "_");
     let (cert_at, key_at) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key.pem")));
     for (at, text, mode) in [(&key_at, key.serialize_pem(), 0o600), (&cert_at, cert.to_owned(), 0o644)] {

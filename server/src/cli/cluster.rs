@@ -1,4 +1,4 @@
-//! `millpond cluster`: how the cluster is, and having its load spread.
+//! `millpond cluster`: cluster status, health and rebalancing.
 
 use super::{
     Global,
@@ -41,7 +41,7 @@ impl Cluster {
     }
 }
 
-/// The cluster as JSON, with its problems in words.
+/// Returns the cluster's status and problem descriptions as JSON.
 pub(super) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Value {
     let node = |health: &NodeHealth| {
         let node = health.node.clone().unwrap_or_default();

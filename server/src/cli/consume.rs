@@ -86,7 +86,7 @@ impl Consume {
             };
             let Some(mut records) = records else { break };
             if let Position::Time(ms) = begin {
-                // Records behind the first one of that time may have earlier timestamps.
+                // Later records may have timestamps before the start time.
                 records.retain(|record| record.timestamp_ms() >= ms);
             }
             for record in &records {
@@ -95,7 +95,7 @@ impl Consume {
                 out.bytes(&text)?;
             }
             left = left.saturating_sub(records.len() as u64);
-            // Printed first, committed then: whoever reads our output may see a record again, and never misses one.
+            // Flush the output before committing, so that records may be printed twice but are never skipped.
             out.flush()?;
             commit(&mut source, out).await?;
         }

@@ -1,4 +1,4 @@
-//! `millpond dev-cluster`: several nodes on this machine, to try things out.
+//! `millpond dev-cluster`: runs several nodes on this machine for development.
 
 use super::{
     fail::{Fail, Result},
@@ -15,13 +15,13 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// Ports between two nodes.
+/// Distance between the ports of consecutive nodes.
 const SPACING: u16 = 100;
-/// From the port of a node to the one where it serves HTTP.
+/// Offset of a node's HTTP port from its client port.
 const HTTP: u16 = 80;
-/// A node that does not serve after this time will not.
+/// Maximum time for a node to start serving.
 const START_WITHIN: Duration = Duration::from_secs(60);
-/// Nodes that have been asked to stop are waited for so long.
+/// Maximum time for a node to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
 /// Run a cluster of several nodes on this machine, for development
@@ -54,7 +54,7 @@ pub(super) struct DevCluster {
     memory: Size,
 }
 
-/// What a node says when it serves.
+/// The JSON line that a node prints when it is ready.
 #[derive(Deserialize)]
 struct Ready {
     listen: SocketAddr,
@@ -92,8 +92,9 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Starts all nodes. Those that are new join one after the other, so that their ids are as their directories say; those that know each other
-    /// need each other to begin.
+    /// Starts all nodes.
+    ///
+    /// New nodes join one at a time, so that their ids match their directory names. Existing nodes start together, because they need a quorum to become ready.
     async fn start(&self, nodes: &mut Vec<Node>) -> Result {
         for n in 1..=self.nodes {
             let new = !self.data.join(format!("node-{n}")).exists();
@@ -134,7 +135,7 @@ impl DevCluster {
         let log = File::options().create(true).append(true).open(&log_path);
         let log = log.map_err(|e| Fail::io(format_args!("write {}", log_path.display()), &e))?;
         let mut command = Command::new(program);
-        // What is meant for another server is not for these.
+        // Do not inherit settings that are meant for another server.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
             command.env_remove(name);
         }
@@ -145,7 +146,7 @@ impl DevCluster {
     }
 }
 
-/// Waits until a node serves.
+/// Waits until a node is ready.
 async fn ready(node: &mut Node, n: usize) -> Result {
     if node.ready.is_some() {
         return Ok(());
@@ -155,14 +156,14 @@ async fn ready(node: &mut Node, n: usize) -> Result {
     let said = tokio::time::timeout(START_WITHIN, lines.next_line()).await;
     let line = said.ok().and_then(std::result::Result::ok).flatten().unwrap_or_default();
     let Ok(ready) = serde_json::from_str(&line) else {
-        // The last line says why it ended.
+        // The last log line holds the reason for the exit.
         let log = std::fs::read_to_string(&node.log).unwrap_or_default();
         let why: Option<Value> = log.lines().last().and_then(|line| serde_json::from_str(line).ok());
         let part = |name: &str| why.as_ref().and_then(|why| why[name].as_str()).map(|text| format!(": {text}")).unwrap_or_default();
         return Err(Fail::new(format!("node {n} did not start{}", part("error")), format!("see {}{}", node.log.display(), part("advice"))));
     };
     node.ready = Some(ready);
-    // It says nothing more, but must be able to.
+    // Keep draining stdout, so that any further write by the node succeeds.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     Ok(())
 }
@@ -191,11 +192,11 @@ fn tell(nodes: &[Node], out: &mut Out) -> Result {
     out.line(format!("cluster {cluster}; for all commands: export MILLPOND_SERVER={}", servers.join(",")))
 }
 
-/// Has all nodes stop, each asked at the same time.
+/// Signals all nodes to stop, then waits for them.
 async fn stop(nodes: &mut [Node]) {
     for node in &*nodes {
         if node.child.id().is_some() {
-            // One that has ended meanwhile needs no asking.
+            // The process may have exited in the meantime.
             let _ = millpond_bench::sys::ask_to_stop(node.pid);
         }
     }

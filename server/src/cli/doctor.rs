@@ -1,4 +1,4 @@
-//! `millpond doctor`: whether this machine can run a node, how well, and what to mend.
+//! `millpond doctor`: checks whether this machine is suitable for a node and suggests fixes.
 
 use super::{
     fail::{Fail, Result},

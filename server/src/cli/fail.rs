@@ -1,4 +1,4 @@
-//! How a command ends when it does not end well: what to print, and the exit code.
+//! Command failures: error messages and exit codes.
 
 use crate::text::printable;
 use millpond_client::Code;
@@ -32,15 +32,15 @@ Exit codes:
 /// The classes of exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// Refused or gone wrong.
+    /// The operation was rejected or failed.
     Failed = 1,
-    /// The command line makes no sense.
+    /// The command line is invalid.
     Usage = 2,
-    /// No server there.
+    /// No server could be reached.
     Unreachable = 69,
-    /// Our own fault.
+    /// An internal error.
     Internal = 70,
-    /// Whoever read our output has gone: nothing is wrong, nothing is said.
+    /// The output pipe was closed. This is not an error, and nothing is printed.
     Quiet = 0,
 }
 
@@ -49,9 +49,9 @@ pub(super) enum Exit {
 pub(super) struct Fail {
     pub(super) exit: Exit,
     pub(super) message: String,
-    /// What to do about it; may be empty.
+    /// Advice on how to recover; may be empty.
     pub(super) advice: String,
-    /// The server's code, where it was the server that refused.
+    /// The server's error code, if the server rejected the request.
     pub(super) code: Option<Code>,
 }
 
@@ -67,7 +67,7 @@ impl Fail {
         Self { exit: Exit::Usage, ..Self::new(message, advice) }
     }
 
-    /// An io error, with what we were doing: "read flights.ndjson". A closed pipe is no failure.
+    /// Wraps an I/O error with the failed action, such as "read flights.ndjson". A broken pipe exits quietly.
     pub(super) fn io(doing: impl fmt::Display, source: &io::Error) -> Self {
         if source.kind() == io::ErrorKind::BrokenPipe {
             return Self { exit: Exit::Quiet, ..Self::new("", "") };
@@ -86,13 +86,13 @@ impl Fail {
         ExitCode::from(self.exit as u8)
     }
 
-    /// Says it on stderr: two lines for people, or one JSON object.
+    /// Prints the failure to stderr, as text or as one JSON object.
     pub(super) fn report(&self, json: bool) {
         if self.exit == Exit::Quiet {
             return;
         }
         let mut stderr = io::stderr().lock();
-        // There is nobody left to tell if stderr is gone too.
+        // A failed write to stderr cannot be reported.
         let _ = if json {
             let code = self.code.map(|c| format!("{c:?}"));
             let body = json!({ "error": self.message, "advice": self.advice, "code": code, "exit": self.exit as u8 });

@@ -1,33 +1,33 @@
-//! Takes a key and a time out of a line of JSON without building the rest of it.
+//! Extracts a key and a timestamp from a line of JSON without deserializing the other fields.
 
 use super::units;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 use std::fmt;
 
-/// Which fields of a line to look for: top-level names.
+/// Names of the top-level fields to extract.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fields {
     pub(super) key: Option<String>,
     pub(super) time: Option<String>,
 }
 
-/// What a line had.
+/// The values extracted from a line.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Found {
     /// The key's bytes: text without its quotes, anything else as JSON. `None` if it is `null`.
     pub(super) key: Option<Vec<u8>>,
-    /// In ms since 1970.
+    /// The timestamp, in ms since 1970.
     pub(super) time_ms: Option<i64>,
 }
 
 impl Fields {
-    /// Whether lines need not be looked into at all.
+    /// Whether no field is requested, so that lines need no parsing.
     pub(super) fn is_empty(&self) -> bool {
         self.key.is_none() && self.time.is_none()
     }
 
-    /// Looks into one line. A field that is asked for must be there.
+    /// Extracts the fields from one line. Fails if a requested field is missing.
     pub(super) fn find(&self, line: &[u8]) -> Result<Found, String> {
         let mut json = serde_json::Deserializer::from_slice(line);
         let (key, time) = Look(self).deserialize(&mut json).map_err(|e| e.to_string())?;

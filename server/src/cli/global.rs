@@ -36,8 +36,7 @@ pub(super) struct Global {
     pub(super) quiet: bool,
 }
 
-/// Commands that take only some of the options. A row also counts for the subcommands that have none of their own; a command without a row
-/// takes all options.
+/// Commands that accept only some of the shared options. Subcommands without their own row use their parent's; commands without any row accept all options.
 const TAKES: &[(&str, &[&str])] = &[
     ("serve", &["json"]),
     ("dev-cluster", &["json"]),
@@ -89,7 +88,7 @@ fn below(mut command: Command, path: &str, shared: &[Arg]) -> Command {
     command
 }
 
-/// The option in a command that has no use for it: silently ignored it would be taken for something that works.
+/// Returns a hidden version of an option that always fails to parse. Silently ignoring an unused option would suggest that it works.
 fn refused(option: &Arg) -> Arg {
     let message = "this command does not connect to a server";
     let unset = option.clone().hide(true).env(Resettable::Reset).default_value(Resettable::Reset);

@@ -90,7 +90,7 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
     out.table(&["GROUP", "STATE", "MEMBERS", "TYPE"], &rows)
 }
 
-/// `consumer`, or `classic (connect)`.
+/// Formats the group type, such as `consumer` or `classic (connect)`.
 fn sort(sort: &str, classic: &str) -> String {
     if classic.is_empty() { sort.to_owned() } else { format!("classic ({classic})") }
 }
@@ -122,7 +122,7 @@ fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
     Ok(())
 }
 
-/// `events 0-3,7`
+/// Formats partitions as ranges, such as `events 0-3,7`.
 fn show(owned: &[TopicPartitions]) -> String {
     let topic = |t: &TopicPartitions| {
         let mut runs: Vec<(u32, u32)> = Vec::new();

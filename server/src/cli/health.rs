@@ -1,7 +1,6 @@
-//! What is wrong with a cluster, and what to do about it.
+//! `millpond cluster health`: detects cluster problems and suggests fixes.
 //!
-//! A partition has no leader for a moment after it is created, and a node does not answer while it restarts. Such states are faults only if they last, so
-//! `millpond cluster health` looks again until they have passed or `--wait` is over. A full disk is a fault at once.
+//! A new partition briefly has no leader, and a restarting node does not respond. Such states are faults only if they persist, so the command polls until they clear or `--wait` expires. A full disk is reported immediately.
 
 use super::{
     Global,
@@ -17,41 +16,40 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the cluster is looked at while a problem may pass.
+/// Poll interval while waiting for problems to clear.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Partitions that a message names.
+/// Maximum number of partitions listed in a message.
 const NAMED_MAX: usize = 10;
 
 /// Check the cluster: exit code 0 if it is healthy, 1 if not
 ///
-/// A partition without a leader, a node that does not answer or a replica that is behind counts as a problem only if it stays so for the time of --wait: that is normal for
-/// a moment after a topic is created or a node is restarted. So the command also waits for a server that is starting. A full disk is reported at once.
+/// A leaderless partition, an unresponsive node or a lagging replica is a problem only if it persists for --wait: these states are briefly normal after a topic is created or a node restarts. The command also waits for a server that is starting. A full disk is reported immediately.
 #[derive(Args)]
 pub(super) struct Health {
-    /// How long a problem must last to be reported; 0s reports the state of this moment
+    /// How long a problem must persist to be reported; 0s reports the current state
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// The cluster must have at least so many nodes
+    /// Minimum number of nodes
     #[arg(long, default_value_t = 1, value_name = "N")]
     nodes: usize,
 }
 
-/// Something that is wrong.
+/// A cluster health problem.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Problem {
     /// A node refuses writes because its disk is full.
     DiskFull { node: u64 },
-    /// A node does not answer.
+    /// A node does not respond.
     NodeDown { node: u64 },
     /// The cluster has fewer nodes than it should.
     NodesMissing { wanted: usize },
     /// No node leads a partition.
     NoLeader { topic: String, partition: u32 },
-    /// A replica of a partition is missing, does not answer or is behind.
+    /// A replica of a partition is missing, unresponsive or lagging.
     UnderReplicated { topic: String, partition: u32 },
 }
 
-/// Everything that is wrong at this moment.
+/// Returns all current problems.
 pub(super) fn problems(cluster: &DescribeClusterReply) -> BTreeSet<Problem> {
     let id = |node: &NodeHealth| node.node.as_ref().map_or(0, |node| node.node_id);
     let full = cluster.nodes.iter().filter(|node| node.disk.is_some_and(|disk| disk.is_full));
@@ -67,7 +65,7 @@ fn each(topics: &[TopicPartitions]) -> impl Iterator<Item = (String, u32)> + '_ 
     topics.iter().flat_map(|t| t.partitions.iter().map(|partition| (t.topic.clone(), *partition)))
 }
 
-/// The problems in words, one sentence for each kind. `lasting` says for how long they have been so, such as ` for 10s`.
+/// Describes the problems, one sentence per kind. `persisted` is the duration suffix, such as ` for 10s`.
 pub(super) fn describe(problems: &BTreeSet<Problem>, cluster: &DescribeClusterReply, lasting: &str) -> Vec<String> {
     let (mut lines, mut leaderless, mut behind) = (Vec::new(), Vec::new(), Vec::new());
     for problem in problems {
@@ -103,7 +101,7 @@ fn named(partitions: &[String]) -> String {
     if more > 0 { format!("{names} and {more} more") } else { names }
 }
 
-/// What to do about problems. Never anything that removes data: a node that does not answer has replicas on its disk that may be the only ones.
+/// Returns advice for the problems. Never suggests removing data: an unresponsive node may hold the only replicas.
 fn advice(problems: &BTreeSet<Problem>) -> String {
     let has = |kind: fn(&Problem) -> bool| problems.iter().any(kind);
     let mut steps = Vec::new();
@@ -157,9 +155,9 @@ impl Health {
     }
 }
 
-/// The problems to report, and for how long they have lasted, in words. `now` are those of this moment, and `lasting` those that were there all the time.
+/// Returns the problems to report and their duration as text. `now` holds the current problems, and `persisted` those seen in every poll.
 ///
-/// A full disk is reported alone, since it explains the others. Where one problem followed another, those of this moment are reported: the cluster was never healthy.
+/// A full disk suppresses other problems, since it explains them. If no single problem persisted, the current ones are reported, because the cluster was never healthy.
 fn reported(now: BTreeSet<Problem>, lasting: BTreeSet<Problem>, wait: Duration) -> (BTreeSet<Problem>, String) {
     if has_full_disk(&now) {
         return (now.into_iter().filter(|problem| matches!(problem, Problem::DiskFull { .. })).collect(), String::new());

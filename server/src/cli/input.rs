@@ -1,4 +1,4 @@
-//! Lines from a file or standard input, decompressed if need be, read on a thread of their own.
+//! Reads lines from a file or standard input on a dedicated thread, decompressing them if needed.
 
 use flate2::bufread::MultiGzDecoder;
 use std::{
@@ -15,12 +15,12 @@ use tokio::sync::mpsc;
 
 /// Longest line, in bytes: the largest batch that any topic accepts.
 pub(super) const LINE_BYTES_MAX: usize = millpond_runtime::limits::BATCH_BYTES_LIMIT;
-/// Lines that are read ahead at most, in pieces of about [`PIECE_BYTES`].
+/// Maximum number of chunks read ahead, each of about [`CHUNK_BYTES`].
 const PIECES_AHEAD: usize = 8;
-/// Bytes of lines that are handed over together.
+/// Target size of a chunk of lines, in bytes.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// Lines without their ends, back to back.
+/// A chunk of concatenated lines without line terminators.
 #[derive(Debug, Default)]
 pub(super) struct Piece {
     bytes: Vec<u8>,
@@ -36,9 +36,9 @@ impl Piece {
 
 /// A source of lines.
 pub(super) struct Input {
-    /// What is read: a path, or `standard input`.
+    /// The name for messages: a path, or `standard input`.
     pub(super) name: String,
-    /// Bytes of the file as it lies on disk; `None` where that is not known.
+    /// The file's size on disk, if known.
     pub(super) bytes_total: Option<u64>,
     bytes_read: Arc<AtomicU64>,
     pieces: mpsc::Receiver<io::Result<Piece>>,
@@ -62,7 +62,7 @@ impl Input {
         let (send, pieces) = mpsc::channel(PIECES_AHEAD);
         thread::Builder::new().name("input".into()).spawn(move || {
             if let Err(e) = read_all(counted, &send) {
-                // Nobody listens any more if this fails.
+                // Sending fails only if the receiver is gone.
                 let _ = send.blocking_send(Err(e));
             }
         })?;
@@ -74,7 +74,7 @@ impl Input {
         self.pieces.recv().await.transpose()
     }
 
-    /// Bytes read of the file as it lies on disk.
+    /// Number of bytes read so far, before decompression.
     pub(super) fn bytes_read(&self) -> u64 {
         self.bytes_read.load(Ordering::Relaxed)
     }
@@ -133,7 +133,7 @@ fn read_lines(mut source: BufReader<impl Read>, send: &mpsc::Sender<io::Result<P
             }
             piece.ends.push(piece.bytes.len());
             if source.buffer().is_empty() {
-                // The next read may wait for somebody who types: hand over what is there.
+                // The next read may block on interactive input, so send the lines read so far.
                 break;
             }
         }

@@ -1,4 +1,4 @@
-//! `millpond inspect`: any of our files, told to people. Nothing is changed, and no server need run.
+//! `millpond inspect`: prints data files in readable form. Read-only, and needs no running server.
 
 use super::{
     fail::{Fail, Result},
@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How the line of a finding begins that means damage.
+/// Prefix of the output lines that report corruption.
 const DAMAGED: &str = "DAMAGED";
 
 /// Print the contents of journal and segment files, and find corruption
@@ -68,7 +68,7 @@ fn reading(path: &Path, error: &std::io::Error) -> Fail {
     Fail::io(format_args!("read {}", path.display()), error)
 }
 
-/// All files at or below a path, in order of their names.
+/// Collects all files at or below a path, sorted by name.
 fn gather(path: &Path, files: &mut Vec<PathBuf>) -> Result {
     if !path.is_dir() {
         files.push(path.to_owned());

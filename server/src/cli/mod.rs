@@ -1,10 +1,16 @@
 //! The `millpond` command.
 //!
-//! One file per command, each with its arguments (clap) and its `run`. Shared modules: `global` common options · [`units`] sizes, rates and
-//! positions as text · `fail` exit codes and messages · `out` standard output · `input` lines from files · `fields` keys and times in JSON ·
-//! `progress` the progress bar.
+//! Each command has one file with its clap arguments and its `run`. Shared modules:
 //!
-//! Results go to standard output, as text or, with `--json`, one JSON value a line; everything else goes to stderr.
+//! - `global`: common options
+//! - [`units`]: parsing of sizes, rates and positions
+//! - `fail`: exit codes and error messages
+//! - `out`: standard output
+//! - `input`: lines from files
+//! - `fields`: keys and timestamps in JSON
+//! - `progress`: the progress bar
+//!
+//! Results go to standard output, as text or, with `--json`, as one JSON value per line. Everything else goes to stderr.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -102,7 +108,7 @@ fn command() -> clap::Command {
     global::distribute(Cli::command())
 }
 
-/// The whole program.
+/// Parses the command line, runs the command and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let matches = match command().try_get_matches() {
@@ -152,19 +158,19 @@ fn run(cli: Cli) -> Result {
     out.flush()
 }
 
-/// Runs a command that talks to a server.
+/// Runs an async command on a single-threaded tokio runtime.
 fn wait(command: impl Future<Output = Result>) -> Result {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| Fail::io("start the command", &e))?;
     let done = runtime.block_on(command);
-    // A thread that waits for standard input would keep us here.
+    // A normal shutdown would wait for a thread that is blocked on standard input.
     runtime.shutdown_background();
     done
 }
 
-/// Help and versions go to standard output and are no failure; the rest is a mistake in the command line.
+/// Prints a clap error and returns its exit code. Help and version output go to standard output and count as success.
 fn refused(error: &clap::Error) -> ExitCode {
-    // Whoever asked may have gone: `millpond --help | head`.
+    // The pipe may be closed, as in `millpond --help | head`.
     let _ = error.print();
     ExitCode::from(error.exit_code() as u8)
 }

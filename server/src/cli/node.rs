@@ -1,4 +1,4 @@
-//! `millpond node`: stopping, replacing and taking out nodes of a cluster without anybody noticing.
+//! `millpond node`: drains, returns and removes cluster nodes without downtime.
 
 use super::{
     Global,
@@ -12,7 +12,7 @@ use millpond_wire::messages::{NodeChange, NodeHealth};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// How often one looks how far it is.
+/// Interval between progress checks.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Drain, return, decommission and recover nodes of a cluster
@@ -95,7 +95,7 @@ impl Node {
     }
 }
 
-/// Waits until a node has none of something left.
+/// Waits until the count that `left` returns for a node reaches zero.
 async fn until_none(remote: &Remote, id: u64, wait: Duration, out: &Out, left: impl Fn(&NodeHealth) -> u64, what: &str) -> Result {
     let began = Instant::now();
     let mut bar: Option<(Progress, u64)> = None;

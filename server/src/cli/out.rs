@@ -1,11 +1,11 @@
-//! Standard output: tables for people, JSON for programs, and never a panic when the reader goes away.
+//! Standard output as text, tables or JSON. Never panics on a closed pipe.
 
 use super::fail::{Fail, Result};
 use crate::text::{printable, printable_name};
 use serde::Serialize;
 use std::io::{self, BufWriter, StdoutLock, Write};
 
-/// Where results go.
+/// Buffered writer for command results.
 pub(super) struct Out {
     /// Whether `--json` was given.
     pub(super) json: bool,
@@ -24,7 +24,7 @@ impl Out {
         self.to.write_all(bytes).map_err(lost)
     }
 
-    /// Writes a line of text, without control characters: names in it may be a client's choice.
+    /// Writes a line of text without control characters, since it may contain names chosen by clients.
     pub(super) fn line(&mut self, text: impl AsRef<str>) -> Result {
         self.bytes(printable(text.as_ref()).as_bytes())?;
         self.bytes(b"\n")
@@ -41,7 +41,7 @@ impl Out {
         if self.json { self.value(value) } else { self.line(text) }
     }
 
-    /// Writes rows under a heading, in columns as wide as they must be. Numbers go to the right.
+    /// Writes a table with columns sized to fit. Numeric columns are right-aligned.
     pub(super) fn table(&mut self, heading: &[&str], rows: &[Vec<String>]) -> Result {
         let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| printable_name(cell).into_owned()).collect()).collect();
         let number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit() || "-.,".contains(c));
@@ -66,12 +66,12 @@ impl Out {
         Ok(())
     }
 
-    /// Hands everything written so far to the reader.
+    /// Flushes buffered output.
     pub(super) fn flush(&mut self) -> Result {
         self.to.flush().map_err(lost)
     }
 
-    /// Says something on the side, for people only: not with `--quiet`.
+    /// Prints an informational message to stderr, unless `--quiet` is set.
     pub(super) fn note(&self, text: impl AsRef<str>) {
         if !self.quiet {
             // Losing a note is no reason to fail.

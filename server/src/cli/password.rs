@@ -1,4 +1,4 @@
-//! Passwords: read from a file, from standard input, or from a terminal that does not show them.
+//! Reads passwords from a file, standard input, or a terminal with echo disabled.
 
 use super::fail::{Fail, Result};
 use crate::security::PASSWORD_BYTES_MAX;
@@ -9,7 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The first line of the file that an option names, or of standard input; a terminal is asked, and does not show what is typed.
+/// Reads a password from the first line of `file` or of standard input. On a terminal, prompts and disables echo.
 pub(super) fn read(file: Option<&Path>, option: &str, question: &str) -> Result<Vec<u8>> {
     let line = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => {
@@ -29,7 +29,7 @@ pub(super) fn read(file: Option<&Path>, option: &str, question: &str) -> Result<
     Ok(line)
 }
 
-/// Up to its end, which is not a part of it; of one that is too long no more than shows that.
+/// Reads one line without its terminator. Reads only enough of an overlong line to detect it.
 fn first_line(from: impl BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     from.take(PASSWORD_BYTES_MAX as u64 + 2).read_until(b'\n', &mut line)?;
@@ -42,7 +42,7 @@ fn first_line(from: impl BufRead) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// A terminal that does not show what is typed, until this is dropped.
+/// Disables terminal echo until dropped.
 struct Silent;
 
 impl Silent {
@@ -52,7 +52,7 @@ impl Silent {
         Self
     }
 
-    /// Where there is no stty, what is typed is seen: that is no reason to refuse it.
+    /// Runs `stty`, ignoring failures. Without it the password is echoed but still accepted.
     fn stty(arg: &str) {
         let _ = Command::new("stty").arg(arg).stdin(Stdio::inherit()).stderr(Stdio::null()).status();
     }

@@ -53,7 +53,7 @@ pub(super) struct Produce {
     /// Write empty values as null, which deletes the key in a compacted topic
     #[arg(long, short = 'Z')]
     empty_as_null: bool,
-    /// Partition of all records [default: by key, or in turns]
+    /// Partition of all records [default: by key, or rotating]
     #[arg(long, short = 'p', value_name = "N")]
     partition: Option<u32>,
     /// Compression of batches
@@ -65,12 +65,12 @@ pub(super) struct Produce {
     /// Bytes at which a batch is sent without waiting
     #[arg(long, default_value = "256KiB", value_name = "SIZE")]
     batch_size: units::Size,
-    /// Skip lines without a key, field or timestamp that was asked for, instead of stopping
+    /// Skip lines that lack a required key, field or timestamp, instead of stopping
     #[arg(long)]
     skip_bad: bool,
 }
 
-/// Reads `NAME=VALUE`; a name alone is a header without a value, as for kcat.
+/// Parses `NAME=VALUE`. A bare name gives a header with a null value, as in kcat.
 fn header(text: &str) -> Result<(String, Option<Bytes>), String> {
     let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
     if name.is_empty() {
@@ -104,7 +104,7 @@ impl Produce {
         let mut progress = Progress::new(out, input.bytes_total);
         let mut seen = Seen::default();
         let sent = self.send_all(&mut input, &mut producer, &mut progress, &mut seen).await;
-        // Records that were sent are waited for in any case, so that the summary is right.
+        // Wait for the sent records even after an error, so that the summary is accurate.
         let acked = producer.finish().await;
         progress.finish();
         let told = self.summary(out, &progress, seen.bad, acked.is_ok());
@@ -156,7 +156,7 @@ impl Produce {
         }
     }
 
-    /// The record of one line.
+    /// Builds the record for one input line.
     fn record(&self, fields: &Fields, line: &[u8]) -> Result<Outgoing<'_>, String> {
         let (mut key, mut value) = (self.key.as_ref().map(|key| Bytes::copy_from_slice(key.as_bytes())), line);
         if let Some(delimiter) = &self.key_delimiter {
@@ -195,15 +195,15 @@ impl Produce {
     }
 }
 
-/// What was met on the way.
+/// Statistics about the input lines.
 #[derive(Default)]
 struct Seen {
-    /// Lines that were left out.
+    /// Number of skipped lines.
     bad: u64,
     oldest_ms: Option<i64>,
 }
 
-/// A warning, if the topic deletes records of this time soon.
+/// Returns a warning if `oldest_ms` is already past the topic's retention.
 fn too_old(topic: &TopicInfo, oldest_ms: i64) -> Option<String> {
     let setting = |name| topic.settings.iter().find(|s| s.name == name).map(|s| s.value.as_str());
     let kept_ms = setting("retention.ms")?.parse().ok().filter(|ms| *ms >= 0)?;

@@ -1,4 +1,4 @@
-//! What people watch while much is moved: a bar on stderr, if stderr is a terminal, and a summary at the end.
+//! Progress reporting: a bar on stderr if it is a terminal, and a final summary.
 
 use super::{out::Out, units::Size};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -16,7 +16,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// `total` in the unit that [`Self::at`] is told; `None` if the end is not known.
+    /// Creates a progress tracker. `total` uses the same unit as [`Self::at`], and is `None` if unknown.
     pub(super) fn new(out: &Out, total: Option<u64>) -> Self {
         let show = !out.quiet && !out.json && stderr().is_terminal();
         let target = if show { ProgressDrawTarget::stderr_with_hz(5) } else { ProgressDrawTarget::hidden() };
@@ -29,13 +29,13 @@ impl Progress {
         Self { bar, begun: Instant::now(), records: 0, bytes: 0 }
     }
 
-    /// Counts what was moved.
+    /// Adds to the record and byte counts.
     pub(super) fn add(&mut self, records: u64, bytes: u64) {
         self.records += records;
         self.bytes += bytes;
     }
 
-    /// Shows how far it is.
+    /// Sets the bar's position.
     pub(super) fn at(&self, position: u64) {
         if !self.bar.is_hidden() {
             self.bar.set_position(position);
@@ -43,7 +43,7 @@ impl Progress {
         }
     }
 
-    /// Takes the bar away, to write something else.
+    /// Clears the bar, so that other output can follow.
     pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
     }

@@ -1,4 +1,4 @@
-//! `millpond quota`: how much clients may send and fetch.
+//! `millpond quota`: sets and lists produce and fetch quotas.
 
 use super::{
     Global,

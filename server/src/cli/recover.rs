@@ -1,4 +1,4 @@
-//! `millpond node recover`: making do with what one disk has, where the majority of a group is lost for good.
+//! `millpond node recover`: unclean recovery from one disk after a group has permanently lost its majority.
 
 use super::{
     fail::{Fail, Result},
@@ -84,7 +84,7 @@ impl Recover {
     }
 }
 
-/// What opening its logs needs.
+/// Returns the minimal node configuration needed to open the logs.
 fn config(data: PathBuf) -> NodeConfig {
     let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     NodeConfig {
@@ -101,7 +101,7 @@ fn config(data: PathBuf) -> NodeConfig {
         join: Vec::new(),
         replace: None,
         new_cluster: false,
-        // As much as the node itself takes if nobody says: what is not committed is kept in memory.
+        // Use the node's default memory size, because uncommitted entries are kept in memory.
         memory_bytes: usize::try_from(machine_memory() / 4).unwrap_or(usize::MAX),
         retention: crate::coordinator::Retention::default(),
         topics: TopicDefaults::default(),

@@ -1,4 +1,4 @@
-//! What the commands ask of a server: the client library, with its errors turned into what a command ends with.
+//! Server access for commands: wraps the client library and converts its errors into command failures.
 
 use super::{
     Global,
@@ -21,11 +21,11 @@ use std::{
     time::Duration,
 };
 
-/// How long a command waits for a server to answer at all.
+/// Timeout for connecting to a server.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// How long one request may take, with all its tries.
+/// Timeout of one request, including retries.
 const DONE_WITHIN: Duration = Duration::from_secs(30);
-/// How long leaders may take to return the offsets of a topic that is only shown.
+/// Timeout for fetching a topic's start and end offsets from its leaders.
 const OFFSETS_WITHIN: Duration = Duration::from_secs(5);
 
 impl From<Error> for Fail {
@@ -41,13 +41,13 @@ impl From<Error> for Fail {
     }
 }
 
-/// A server.
+/// A connection to a cluster.
 pub(super) struct Remote {
     pub(super) client: Client,
     admin: Admin,
 }
 
-/// How records are sent.
+/// Producer settings.
 pub(super) struct Producing {
     pub(super) compression: super::produce::Compression,
     pub(super) linger: Duration,
@@ -92,9 +92,9 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    /// Hands a record over; what becomes of it, [`Producer::finish`] tells.
+    /// Queues a record. [`Producer::finish`] reports the result.
     ///
-    /// Fails once any record before it has: the rest of the input would most likely fail as well.
+    /// Fails once any earlier record has failed, since the rest of the input would most likely fail too.
     pub(super) async fn send(&mut self, record: Outgoing<'_>) -> Result {
         self.producer.check()?;
         let mut sent = ProducerRecord::to(record.topic);
@@ -115,7 +115,7 @@ impl Producer {
     }
 }
 
-/// The password of whoever logs in.
+/// Reads the login password from `file`, the environment or a prompt.
 fn password_of(user: &str, file: Option<&Path>) -> Result<String> {
     if file.is_none()
         && let Ok(password) = std::env::var("MILLPOND_PASSWORD")
@@ -135,7 +135,7 @@ impl Remote {
         Self::connect_from(global, "").await
     }
 
-    /// The same for one that stands in a rack, if that is not empty.
+    /// Connects as a client in `rack`. An empty string means no rack.
     pub(super) async fn connect_from(global: &Global, rack: &str) -> Result<Self> {
         let builder = match &global.tls_ca {
             None => Client::builder(),
@@ -219,7 +219,7 @@ impl Remote {
         Ok(self.admin.create_topic(topic).await?.1)
     }
 
-    /// Describes a topic as the node that is asked knows it: offsets may be outdated, or 0 where another node leads.
+    /// Describes a topic from the contacted node's view. Offsets may be stale, or 0 for partitions led by another node.
     pub(super) async fn describe_topic(&self, name: &str) -> Result<(TopicInfo, Vec<Endpoint>)> {
         Ok(self.admin.describe_topic(name).await?)
     }

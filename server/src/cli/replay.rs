@@ -49,7 +49,7 @@ pub(super) struct Replay {
     /// Merge the partitions by timestamp
     #[arg(long)]
     merge: bool,
-    /// Most records (1000/s) or bytes (5MB/s) per second [default: no limit]
+    /// Maximum records (1000/s) or bytes (5MB/s) per second [default: no limit]
     #[arg(long, value_name = "RATE")]
     rate: Option<Rate>,
     /// Rack of this client: replicas in it are read instead of leaders elsewhere
@@ -115,7 +115,7 @@ impl Replay {
     }
 
     fn summary(&self, out: &mut Out, progress: &Progress) -> Result {
-        // Standard output may hold the records; then the summary goes beside them.
+        // If the records go to standard output, the summary goes to stderr.
         if out.json && (self.into.is_some() || self.output.is_some()) {
             return out.value(&json!({
                 "topic": self.topic,
@@ -131,7 +131,7 @@ impl Replay {
     }
 }
 
-/// Where the records go.
+/// The destination of replayed records.
 enum Target {
     Out(Vec<u8>),
     File(BufWriter<File>, PathBuf),
@@ -139,7 +139,7 @@ enum Target {
 }
 
 impl Target {
-    /// Passes one record on; returns the bytes of its key and value.
+    /// Writes one record and returns the size of its key and value in bytes.
     async fn put(&mut self, args: &Replay, record: &ConsumerRecord, out: &mut Out) -> Result<u64> {
         let bytes = record.key().map_or(0, Bytes::len) + record.value().map_or(0, Bytes::len);
         match self {

@@ -81,7 +81,7 @@ impl Target {
     }
 }
 
-/// A topic, and which of its partitions; none means all.
+/// A topic and a set of its partitions. An empty set means all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Chosen {
     topic: String,
@@ -99,7 +99,7 @@ impl FromStr for Chosen {
     }
 }
 
-/// The offsets of one partition.
+/// The offset change of one partition.
 #[derive(Debug)]
 struct Moved {
     topic: String,
@@ -157,7 +157,7 @@ impl Reset {
         Ok(chosen)
     }
 
-    /// The new offsets of one topic, within what its log has.
+    /// Computes the new offsets of one topic, clamped to each partition's offset range.
     async fn moves(&self, remote: &Remote, chosen: &Chosen, committed: &HashMap<(String, u32), u64>) -> Result<Vec<Moved>> {
         let (mut topic, _) = remote.describe_topic(&chosen.topic).await?;
         remote.fill_offsets(&mut topic).await?;

@@ -1,7 +1,6 @@
-//! `millpond serve`: where its settings come from, and the start of the node.
+//! `millpond serve`: resolves the settings and starts the node.
 //!
-//! A setting is taken from the command line, else from its environment variable, else from the file of `--config`, else
-//! it is the default, with which a server needs no settings at all: loopback, `./data`, all cores.
+//! Precedence is command line, environment variable, `--config` file, default. The defaults (loopback, `./data`, all cores) are enough to run a server.
 
 use super::{
     fail::{Fail, Result},
@@ -63,10 +62,10 @@ pub(super) struct Serve {
     /// Rack of this node; the replicas of a partition are distributed over racks
     #[arg(long, env = "MILLPOND_RACK", hide_env_values = true, value_name = "NAME")]
     rack: Option<String>,
-    /// Partitions of topics that are created without a number of them (Kafka: num.partitions) [default: 1]
+    /// Default number of partitions of new topics (Kafka: num.partitions) [default: 1]
     #[arg(long, env = "MILLPOND_NUM_PARTITIONS", hide_env_values = true, value_name = "N")]
     num_partitions: Option<u32>,
-    /// Replicas of topics that are created without a number of them (Kafka: default.replication.factor) [default: up to 3]
+    /// Default replication factor of new topics (Kafka: default.replication.factor) [default: up to 3]
     #[arg(long, env = "MILLPOND_DEFAULT_REPLICATION_FACTOR", hide_env_values = true, value_name = "N")]
     default_replication_factor: Option<u32>,
     /// Create topics when Kafka clients use them (Kafka: auto.create.topics.enable) [default: true]
@@ -140,12 +139,12 @@ pub(super) struct Serve {
     config: Option<PathBuf>,
 }
 
-/// How long a pinned core looks for news before it sleeps: Seastar's default.
+/// How long an idle pinned core polls before it sleeps. This is Seastar's default.
 const IDLE_POLL: Duration = Duration::from_micros(200);
-/// The longest that may be asked for.
+/// Maximum value of `--idle-poll`.
 const IDLE_POLL_MAX: Duration = Duration::from_millis(10);
 
-/// A time of at most [`IDLE_POLL_MAX`].
+/// A duration of at most [`IDLE_POLL_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moment(Duration);
 
@@ -157,7 +156,7 @@ impl FromStr for Moment {
     }
 }
 
-/// How the log is written.
+/// The log output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum LogFormat {
@@ -167,7 +166,7 @@ pub(super) enum LogFormat {
     Json,
 }
 
-/// Where HTTP is served.
+/// The HTTP listen address, or off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Http {
     At(SocketAddr),
@@ -184,12 +183,12 @@ impl FromStr for Http {
     }
 }
 
-/// Which cores to use.
+/// The CPUs to run on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CoreChoice {
-    /// All that the process may use.
+    /// All CPUs available to the process.
     All,
-    /// The first so many.
+    /// The first N CPUs.
     Count(usize),
     /// These CPUs.
     Cpus(Vec<usize>),
@@ -279,7 +278,7 @@ impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Text<T> {
     }
 }
 
-/// All settings, from wherever they came.
+/// The resolved settings from all sources.
 #[derive(Debug, PartialEq)]
 pub(super) struct Settings {
     pub(super) data: PathBuf,
@@ -317,7 +316,7 @@ impl Serve {
         let rules = file.tls_principal.unwrap_or_default().into_iter().map(|rule| rule.0);
         let principals = PrincipalRules(if self.tls_principal.is_empty() { rules.collect() } else { self.tls_principal });
         let pin = !(self.no_pin || file.no_pin.unwrap_or(false));
-        // A core that runs anywhere would take the CPU from others.
+        // Polling on an unpinned core would take CPU time from other threads.
         let idle_poll = if pin { IDLE_POLL } else { Duration::ZERO };
         let super_users = if self.super_user.is_empty() { file.super_user.unwrap_or_default() } else { self.super_user };
         let super_users = super_users.iter().map(|name| format!("User:{name}"));
@@ -403,7 +402,7 @@ fn check_range(option: &str, value: u32, max: u32) -> Result<()> {
     Err(Fail::usage(format!("{option} cannot be {value}"), format!("give a number from 1 to {max}")))
 }
 
-/// The files of a node that speaks TLS, none of one that does not.
+/// Validates the TLS options and returns the files, or `None` if TLS is disabled.
 fn tls(
     (cert, key): (Option<PathBuf>, Option<PathBuf>),
     (node_ca, client_ca): (Option<PathBuf>, Option<PathBuf>),

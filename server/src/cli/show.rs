@@ -1,4 +1,4 @@
-//! How a record is printed.
+//! Output format of records.
 
 use super::units::{delimiter, show_time};
 use clap::Args;
@@ -6,7 +6,7 @@ use millpond_client::{ConsumerRecord, HeaderRef};
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 
-/// How a record is printed. With `--json` it is an object with all fields.
+/// Output format of a record. With `--json`, a record is an object with all fields.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct Format {
     /// Print the key and a tab before the value
@@ -21,7 +21,7 @@ pub(super) struct Format {
 }
 
 impl Format {
-    /// One record and the end of its line. Bytes go out as they are.
+    /// Writes one record and a newline. Bytes are not escaped.
     pub(super) fn write(&self, json: bool, record: &ConsumerRecord, to: &mut impl Write) -> io::Result<()> {
         if json {
             serde_json::to_writer(&mut *to, &object(record))?;
@@ -62,7 +62,7 @@ fn object(record: &ConsumerRecord) -> Value {
     Value::Object(map)
 }
 
-/// Bytes as text where they are text, else as hex under another name, so that nothing is lost.
+/// Inserts `bytes` as a string if they are UTF-8, otherwise as hex under `{name}_hex`.
 fn put(map: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(|b| (b, std::str::from_utf8(b))) {
         None => map.insert(name.into(), Value::Null),

@@ -1,4 +1,4 @@
-//! Where `consume` and `replay` get their records from: a replay, a consumer of its own choice, or a member of a group.
+//! Record sources of `consume` and `replay`: a replay, a manually assigned consumer, or a group member.
 
 use super::{fail::Result, remote::Remote};
 use clap::{Args, ValueEnum};
@@ -10,14 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most records of one call of [`Source::next`].
+/// Maximum number of records returned by one call of [`Source::next`].
 const RECORDS_MAX: usize = 1_000;
-/// How often a member looks whether it has reached the end.
+/// Interval at which a group member checks whether it has reached the end offsets.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long a member waits for a partition before it takes it that the others read them all.
+/// Time a member waits for an assignment before it assumes that other members own all partitions.
 const ASSIGNED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What is read of transactions.
+/// Options for reading transactional records.
 #[derive(Args, Clone, Copy)]
 pub(super) struct Transactions {
     /// Isolation level for records of transactions
@@ -41,10 +41,10 @@ impl Transactions {
     }
 }
 
-/// What to read.
+/// Topics, partitions and range to read.
 pub(super) struct Reading<'a> {
     pub(super) topics: &'a [String],
-    /// All where it is empty.
+    /// Empty means all partitions.
     pub(super) partitions: &'a [u32],
     pub(super) from: Position,
     pub(super) to: Position,
@@ -54,18 +54,17 @@ pub(super) struct Reading<'a> {
 /// Positions of partitions: the next offset to read.
 pub(super) type Positions = BTreeMap<(Arc<str>, u32), u64>;
 
-/// Records as they come.
+/// A stream of records.
 pub(super) enum Source {
-    /// Stretches that end, one topic after the other.
+    /// Bounded ranges, read one topic after another.
     Stretches { stretches: VecDeque<Stretch>, passed: u64, total: u64, failed: Option<Error> },
-    /// What is there and what comes.
+    /// A manually assigned consumer that reads existing and new records.
     Live(Box<Consumer>),
-    /// The same, shared with other members; up to what was the end when it began, where that is known. `committed` are the
-    /// positions that it has committed.
+    /// A consumer group member. It stops at `ends`, the end offsets at join time, if they are set. `committed` holds the offsets it has committed.
     Member { consumer: Box<Consumer>, ends: Option<Positions>, joined: Instant, committed: Positions },
 }
 
-/// One topic's stretch.
+/// The range to read from one topic.
 pub(super) enum Stretch {
     Plain(Box<ReplayRecords>),
     Merged(Box<ReplayMerged>),
@@ -94,7 +93,7 @@ impl Stretch {
     }
 }
 
-/// Waits for one record, then takes what is there. None at all at the end of the stream.
+/// Waits for one record, then takes those that are ready, up to `max`. Returns no records at the end of the stream.
 async fn gather<S>(stream: &mut S, max: usize) -> (Vec<ConsumerRecord>, Option<Error>)
 where
     S: Stream<Item = Result<ConsumerRecord, Error>> + Unpin,
@@ -118,7 +117,7 @@ where
 }
 
 impl Source {
-    /// Reads stretches that end.
+    /// Creates a source that reads bounded ranges.
     pub(super) async fn replay(remote: &Remote, what: &Reading<'_>, merge: bool) -> Result<Self> {
         let mut stretches = VecDeque::new();
         for topic in what.topics {
@@ -135,7 +134,7 @@ impl Source {
         Ok(Self::Stretches { stretches, passed: 0, total, failed: None })
     }
 
-    /// Reads on and on.
+    /// Creates a source that follows the topics indefinitely.
     pub(super) async fn live(remote: &Remote, topics: &[String], partitions: &[u32], from: Position, of: Transactions) -> Result<Self> {
         let mut consumer = remote.client.consumer().isolation(of.isolation()).build().await?;
         for topic in topics {
@@ -149,7 +148,7 @@ impl Source {
         Ok(Self::Live(Box::new(consumer)))
     }
 
-    /// Reads as a member of a group, which commits only what it is told to. `until_end`: up to what is the end now.
+    /// Joins a consumer group with auto-commit disabled. With `until_end`, reading stops at the current end offsets.
     pub(super) async fn join(
         remote: &Remote,
         group: &str,
@@ -160,7 +159,7 @@ impl Source {
     ) -> Result<Self> {
         let mut ends = Positions::new();
         for topic in topics {
-            // A topic that is not there is told now; a member would wait for it.
+            // Report an unknown topic now; a group member would wait for it to be created.
             let (found, _) = remote.describe_topic(topic).await?;
             if until_end {
                 let asked: Vec<_> = (0..found.partitions.len() as u32).map(|p| (p, OffsetSpec::Latest)).collect();
@@ -180,7 +179,7 @@ impl Source {
         })
     }
 
-    /// Some records, at most `max`; waits for the first. `None` at the end.
+    /// Waits for records and returns at most `max` of them, or `None` at the end.
     pub(super) async fn next(&mut self, max: u64) -> Result<Option<Vec<ConsumerRecord>>> {
         let max = usize::try_from(max).unwrap_or(usize::MAX).clamp(1, RECORDS_MAX);
         match self {
@@ -226,9 +225,9 @@ impl Source {
         }
     }
 
-    /// Commits the positions behind the records that were returned, where there is a group. Also of partitions without any: otherwise the
-    /// next consumer of the group would skip what comes to them meanwhile. False if the group has removed this member since the records
-    /// were read: then they come again.
+    /// Commits the offsets after the returned records, if the source is a group member.
+    ///
+    /// Partitions that returned no records are included: otherwise the group's next consumer would skip records appended to them in the meantime. Returns `false` if the member was removed from the group after the records were read; they are then delivered again.
     pub(super) async fn commit(&mut self) -> Result<bool> {
         let Self::Member { consumer, ends, committed, .. } = self else { return Ok(true) };
         let mut new = Positions::new();
@@ -262,19 +261,19 @@ impl Source {
         }
     }
 
-    /// Offsets in all stretches.
+    /// Returns the number of offsets in all ranges.
     pub(super) fn total(&self) -> u64 {
         if let Self::Stretches { total, .. } = self { *total } else { 0 }
     }
 
-    /// How many of them are behind.
+    /// Returns the number of offsets read so far.
     pub(super) fn passed(&self) -> u64 {
         let Self::Stretches { stretches, passed, .. } = self else { return 0 };
         passed + stretches.front().map_or(0, Stretch::passed)
     }
 }
 
-/// Whether a member has read everything that it has to.
+/// Returns whether a member has reached the end of all its assigned partitions.
 fn at_end(consumer: &Consumer, ends: &Positions, joined: Instant) -> bool {
     let owned = consumer.assignment();
     if owned.is_empty() {
@@ -284,6 +283,6 @@ fn at_end(consumer: &Consumer, ends: &Positions, joined: Instant) -> bool {
         let end = ends.get(&(Arc::clone(topic), *partition)).copied().unwrap_or(0);
         consumer.position(topic, *partition).is_some_and(|at| at >= end)
     };
-    // Where the last records were compacted away no record tells that the end was reached, but a fetch does.
+    // If compaction removed the last records, only the lag reported by a fetch shows that the end was reached.
     owned.iter().all(reached) || consumer.lag() == Some(0)
 }

@@ -60,7 +60,7 @@ fn help_uses_standard_terms_and_fits_a_terminal() {
 }
 
 #[test]
-fn sizes_as_people_type_them() {
+fn sizes_are_parsed_with_units() {
     for (text, bytes) in
         [("0", 0), ("4096", 4096), ("64k", 65_536), ("1.5GiB", 3 << 29), ("10MB", 10_000_000), ("2 kB", 2000), ("7b", 7), ("1T", 1 << 40)]
     {
@@ -170,21 +170,21 @@ async fn lines_are_read_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_line_without_end_is_refused() {
+async fn overlong_line_is_rejected() {
     let packed = zstd::encode_all(&vec![b'x'; LINE_BYTES_MAX + 1][..], 1).expect("packed");
     let error = lines(&packed).await.expect_err("too long");
     assert!(error.to_string().contains("line 1 is longer"), "{error}");
 }
 
 #[test]
-fn thousands_are_set_apart() {
+fn numbers_have_thousands_separators() {
     for (n, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
         assert_eq!(thousands(n), text);
     }
 }
 
 #[test]
-fn a_rate_is_kept_and_a_stall_is_not_made_up_for() {
+fn rate_limit_holds_and_burst_after_stall_is_bounded() {
     let ms = Duration::from_millis;
     let mut pace = Pace::new(Rate::Records(100.0));
     assert_eq!(pace.wait(ms(0), 1, 1_000_000), ms(10));

@@ -168,7 +168,7 @@ impl Create {
         };
         let (mut topic, changed) = remote.create_topic(request).await?;
         if changed && !self.dry_run {
-            // Its partitions have leaders when their offsets are known. If that takes long, the topic exists all the same.
+            // Fetching the offsets waits for the partitions to have leaders. The topic exists even if this times out.
             let _ = remote.fill_offsets(&mut topic).await;
         }
         let what = match (self.dry_run, changed) {
@@ -236,7 +236,7 @@ impl Describe {
     }
 }
 
-/// A topic with its newest offsets. Without leaders the rest can still be shown.
+/// Fills in the topic's latest offsets. On failure (no leader), prints a note and keeps the other metadata.
 async fn with_offsets(remote: &Remote, mut topic: TopicInfo, out: &mut Out) -> TopicInfo {
     if let Err(fail) = remote.fill_offsets(&mut topic).await {
         out.note(format!("the offsets of {} may be outdated: {}", topic.name, fail.message));
@@ -244,7 +244,7 @@ async fn with_offsets(remote: &Remote, mut topic: TopicInfo, out: &mut Out) -> T
     topic
 }
 
-/// The nodes that have a partition.
+/// Formats the node IDs of a partition's replicas.
 fn nodes(p: &PartitionInfo) -> String {
     if p.replicas.is_empty() {
         return "-".into();
@@ -396,7 +396,7 @@ fn assignment(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// The value of a setting in the unit that its name says, if it was given with another one: `7d`, or `1GiB`.
+/// Converts a value with a unit (`7d`, `1GiB`) to the unit in the setting's name.
 fn plain(name: &str, value: &str) -> String {
     let converted = match name.rsplit('.').next() {
         _ if value.parse::<i64>().is_ok() => None,

@@ -1,11 +1,12 @@
-//! Sizes, rates and positions in a log, as people type them.
+//! Parsers for sizes, rates and log positions on the command line.
 
 use jiff::{Span, Timestamp, civil, tz::TimeZone};
 use millpond_client::Position;
 use std::str::FromStr;
 
-/// A number of bytes: `4096`, `64k`, `1.5GiB`, `10MB`. Letters without `i` count in thousands, but for a lone `k`, `m`, `g`
-/// and `t`, which count in 1024s as memory does.
+/// A number of bytes: `4096`, `64k`, `1.5GiB`, `10MB`.
+///
+/// `kB`, `MB`, `GB` and `TB` are powers of 1000. Units with `i` and the single letters `k`, `m`, `g` and `t` are powers of 1024.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size(pub u64);
 
@@ -44,7 +45,7 @@ impl std::fmt::Display for Size {
     }
 }
 
-/// How fast something may go: `5MB/s` or `1000/s`.
+/// A rate limit: `5MB/s` or `1000/s`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rate {
     /// Bytes per second.
@@ -83,7 +84,7 @@ Positions:
   2026-01-31T12:00:00Z   Time; also 2026-01-31 (UTC) or 1769860800000 (ms)
   15m, 2d                Time before now";
 
-/// Plain numbers from here on are times: as milliseconds they are later than September 2001, and no partition has so many records.
+/// Smallest plain number that is parsed as a timestamp (September 2001, in ms). No partition reaches such an offset.
 const TIME_MS_MIN: u64 = 1_000_000_000_000;
 
 impl FromStr for Point {
@@ -125,7 +126,7 @@ pub(super) fn time(text: &str) -> Option<i64> {
     }
     let span: Span = age.strip_prefix('-').unwrap_or(age).parse().ok()?;
     let seconds = span.total((jiff::Unit::Second, jiff::SpanRelativeTo::days_are_24_hours())).ok()?;
-    // A time to come is never meant: `topic trim` would delete every record before it.
+    // Reject future times: `topic trim` would delete every record.
     (seconds >= 0.0).then(|| Timestamp::now().as_millisecond() - (seconds * 1000.0) as i64)
 }
 

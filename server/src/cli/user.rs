@@ -1,4 +1,4 @@
-//! `millpond user`: who may log in. What is kept of a password is derived here; the password itself goes nowhere.
+//! `millpond user`: manages users. SCRAM credentials are derived locally; the password is never sent.
 
 use super::{
     Global,

@@ -1,4 +1,4 @@
-//! What operators ask of groups, and do to those without members.
+//! Administrative operations on consumer groups: list, describe, delete, and delete offsets.
 
 use super::{
     Coordinator, Part, Refused, classic, consumer,
@@ -14,7 +14,7 @@ use millpond_wire::messages::{
 use std::{collections::BTreeSet, sync::Arc};
 
 impl Coordinator {
-    /// All groups by name: those with members, and those with positions only.
+    /// Lists all groups by name, including those that have only committed offsets.
     #[must_use]
     pub fn list(&self) -> ListGroupsReply {
         let kafkas = self.classic.keys().chain(self.consumer.keys());
@@ -35,7 +35,7 @@ impl Coordinator {
         ListGroupsReply { groups: names.into_iter().map(listing).collect() }
     }
 
-    /// One group. Start and end offsets of the positions are left at 0 for the node to fill in.
+    /// Describes one group. Log start and end offsets are left at 0 for the node to fill in.
     pub fn describe(&self, request: &DescribeGroup) -> Result<DescribeGroupReply, Refused> {
         let group = self.groups.get(&request.group);
         let classic = self.classic.get(&request.group);
@@ -69,8 +69,9 @@ impl Coordinator {
         })
     }
 
-    /// Deletes a group without members: returns tombstones for up to `max` of its positions. To be called again once they are applied, until
-    /// the group is not known any more; somebody may join in between.
+    /// Deletes an empty group by returning tombstones for up to `max` of its committed offsets.
+    ///
+    /// The caller applies them and repeats the call until the group is unknown. A member may join between calls.
     pub fn delete(&mut self, request: &DeleteGroup, max: usize) -> Result<Vec<Record>, Refused> {
         let DeleteGroup { group } = request;
         let classic = self.classic.get(group).map(classic::Group::people);
@@ -87,8 +88,9 @@ impl Coordinator {
         Ok(tombstones)
     }
 
-    /// Deletes some committed offsets of a group: tombstones for those that there are, and the topics among them whose offsets stay, since a member subscribes to them.
-    /// Refused if the members share out something else than topics.
+    /// Deletes some committed offsets of a group.
+    ///
+    /// Returns the tombstones, and the topics that were skipped because a member subscribes to them. Fails if the group has members that are not consumers.
     pub fn delete_offsets(&mut self, group: &str, parts: &[TopicPartitions]) -> Result<(Vec<Record>, BTreeSet<String>), Refused> {
         if !self.knows_group(group) {
             return Err(Refused::UnknownGroup { group: group.to_owned() });
@@ -100,7 +102,7 @@ impl Coordinator {
         let positions = self.positions.get(group);
         let (mut records, mut stay) = (Vec::new(), BTreeSet::new());
         for TopicPartitions { topic, partitions } in parts {
-            // Where it cannot be read what the members subscribe to, it may be any topic.
+            // If the subscriptions cannot be parsed, treat every topic as subscribed.
             if subscribed.as_ref().is_none_or(|topics| topics.contains(topic)) {
                 stay.insert(topic.clone());
                 continue;
@@ -114,13 +116,13 @@ impl Coordinator {
             }
         }
         if !records.is_empty() && !self.has_members(group) {
-            // Without its last offset it is still known for a while, so that who deletes offsets and then the group gets no error.
+            // Remember the group for a while after its last offset, so that deleting the offsets and then the group succeeds.
             self.note_left(group);
         }
         Ok((records, stay))
     }
 
-    /// Tombstones for positions of a group that wait for the end of a transaction, in one partition or in all.
+    /// Returns tombstones for a group's pending transactional offsets, for one partition or for all.
     fn pending_tombstones<'a>(&'a self, group: &'a str, wanted: Option<&'a Part>) -> impl Iterator<Item = Record> + 'a {
         let pending = self.pending.get(group).into_iter().flat_map(|pending| pending.keys());
         pending.filter(move |(part, _)| wanted.is_none_or(|wanted| wanted == part)).map(move |(part, producer_id)| {
@@ -129,7 +131,7 @@ impl Coordinator {
         })
     }
 
-    /// What a group does, in a word.
+    /// Returns the name of the group's state.
     fn state(&self, group: &str) -> &'static str {
         match (self.groups.get(group), self.classic.get(group)) {
             (Some(group), _) => group.state(),
@@ -138,7 +140,7 @@ impl Coordinator {
         }
     }
 
-    /// Of which sort the members of a group are, in a word.
+    /// Returns the name of the group's type.
     fn sort(&self, group: &str) -> &'static str {
         match group {
             _ if self.groups.contains_key(group) => "native",

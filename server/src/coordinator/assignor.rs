@@ -1,15 +1,12 @@
-//! Who should read what: sticky and balanced. Pure.
+//! Sticky, balanced partition assignor. Pure and deterministic.
 //!
-//! 1. Every member keeps what it had, as far as it still subscribes to it.
-//! 2. What nobody has goes to the subscriber with the least; among those, to whoever is still reading it.
-//! 3. While somebody has at least two more than somebody who could take over (directly, or through others that pass
-//!    partitions on), one partition moves along the shortest such way.
+//! 1. Every member keeps its previous partitions of topics that it still subscribes to.
+//! 2. Unassigned partitions go to the least loaded subscriber, preferring the current owner.
+//! 3. Partitions move along the shortest chain of members to one with at least two fewer.
 //!
-//! So the result is balanced: no chain of moves makes the greater of two loads smaller. With equal subscriptions, loads
-//! differ by at most one, and no more partitions move than must. The same arguments always give the same answer.
+//! Step 3 repeats until the result is balanced: no chain of moves reduces the greater of two loads. With equal subscriptions, loads differ by at most one and the number of moves is minimal.
 //!
-//! Members with the same subscription form a *class*: whatever one member of a class may take, all may. It is enough to
-//! look for moves from the most loaded member of each class, since it can hand anything to its class mates.
+//! Members with the same subscription form a *class* and are eligible for the same partitions. Searching from the most loaded member of each class is sufficient, since it can pass any partition to the others in its class.
 
 use super::Part;
 use std::{
@@ -17,19 +14,18 @@ use std::{
     sync::Arc,
 };
 
-/// What the assignor needs to know of a member.
+/// The assignor's input for one member.
 #[derive(Clone, Copy, Debug)]
 pub struct Subscriber<'a> {
-    /// Topics it wants; those that do not exist are ignored.
+    /// Subscribed topics. Those that do not exist are ignored.
     pub topics: &'a BTreeSet<Arc<str>>,
-    /// What it was to own by the last assignment.
+    /// The member's previous target assignment.
     pub had: &'a BTreeSet<Part>,
-    /// What it may be reading now.
+    /// Partitions that the member may currently own.
     pub holds: &'a BTreeSet<Part>,
 }
 
-/// Assigns every partition of `topics` (name → partitions) that somebody subscribes to. One set per member, in the order
-/// of `members`.
+/// Assigns every partition of `topics` (name → partition count) that has a subscriber. Returns one set per member, in the order of `members`.
 #[must_use]
 pub fn assign(topics: &BTreeMap<Arc<str>, u32>, members: &[Subscriber<'_>]) -> Vec<BTreeSet<Part>> {
     let mut board = Board::new(topics, members);
@@ -39,7 +35,7 @@ pub fn assign(topics: &BTreeMap<Arc<str>, u32>, members: &[Subscriber<'_>]) -> V
     board.into_parts()
 }
 
-/// Topic as a number, and partition.
+/// Topic index and partition.
 type Slot = (usize, u32);
 
 struct Board<'a> {
@@ -52,10 +48,10 @@ struct Board<'a> {
     by_load: Vec<BTreeSet<(usize, usize)>>,
     load: Vec<usize>,
     owner: BTreeMap<Slot, usize>,
-    /// Per member and topic: all that it owns, and what of that it did not have before.
+    /// Per member and topic: the assigned partitions. `gained` holds the newly assigned subset.
     owned: Vec<BTreeMap<usize, BTreeSet<u32>>>,
     gained: Vec<BTreeMap<usize, BTreeSet<u32>>>,
-    /// Per member: what it had or is reading. Giving it back moves nothing.
+    /// Per member: partitions previously assigned or currently owned. Assigning one of them is not a move.
     home: Vec<BTreeSet<Slot>>,
     holder: BTreeMap<Slot, usize>,
 }
@@ -120,7 +116,7 @@ impl<'a> Board<'a> {
             .flat_map(|t| (0..self.counts[t]).map(move |p| (t, p)))
             .filter(|slot| !self.owner.contains_key(slot))
             .collect();
-        // What somebody is still reading is given first, while that member's load is low; then what few can take.
+        // Assign partitions that still have an owner first, while its load is low; then those with the fewest subscribers.
         free.sort_by_key(|slot| (!self.holder.contains_key(slot), self.takers(slot.0), *slot));
         for slot in free {
             let Some(least) = self.least(slot.0) else { continue };
@@ -152,8 +148,7 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// The shortest chain of moves that takes one partition from `start` and gives one to somebody who has at least two
-    /// less: (from, topic, to), last move first.
+    /// Returns the shortest chain of moves from `start` to a member with at least two fewer partitions, as (from, topic, to), last move first.
     fn way_down(&self, start: usize) -> Option<Vec<(usize, usize, usize)>> {
         let mut reached = vec![false; self.by_load.len()];
         let mut came: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
@@ -187,7 +182,7 @@ impl<'a> Board<'a> {
         None
     }
 
-    /// Moves one partition of `topic`: one that comes home, else one that has moved already, else the last.
+    /// Moves one partition of `topic`. Prefers one that `to` had before, then one that has already moved, then the last.
     fn pass(&mut self, from: usize, topic: usize, to: usize) {
         let comes_home = self.home[to].range((topic, 0)..=(topic, u32::MAX)).find(|s| self.owner.get(s) == Some(&from));
         let partition = comes_home

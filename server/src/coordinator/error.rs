@@ -1,4 +1,4 @@
-//! Why the coordinator refuses a request.
+//! Errors of the group coordinator.
 
 use millpond_wire::messages::{Code, Failure};
 
@@ -13,14 +13,14 @@ pub enum Refused {
         /// Member.
         member: String,
     },
-    /// The member's epoch is not one that the group gave it lately.
+    /// The request's member epoch is stale or was never issued.
     #[error("member {member} of group {group} has epoch {has}, and {said} came")]
     FencedMember {
         /// Consumer group.
         group: String,
         /// Member.
         member: String,
-        /// Its epoch.
+        /// The current member epoch.
         has: i64,
         /// The epoch in the request.
         said: i64,
@@ -33,7 +33,7 @@ pub enum Refused {
         /// Its partition.
         partition: u32,
     },
-    /// The position belongs to a partition that somebody else may own by now.
+    /// The offset is for a partition that another member may now own.
     #[error("{topic}-{partition} is not, or no longer, assigned to member {member}")]
     NotAssigned {
         /// Topic.
@@ -57,34 +57,34 @@ pub enum Refused {
         /// Its name.
         group: String,
     },
-    /// What was asked for is only possible while nobody consumes.
+    /// The operation requires a group without members.
     #[error("group {group} has {members} members")]
     NotEmpty {
         /// Consumer group.
         group: String,
-        /// How many.
+        /// The number of members.
         members: usize,
     },
-    /// The group's members are of another sort: Kafka's.
+    /// The group's members use one of Kafka's group protocols.
     #[error("group {group} has members of one of Kafka's sorts")]
     OtherSort {
         /// Consumer group.
         group: String,
     },
-    /// A field is not as it must be.
+    /// A field is invalid.
     #[error("{what} must be {must}, and is {is}")]
     Invalid {
         /// The field.
         what: &'static str,
         /// The rule.
         must: String,
-        /// What came.
+        /// The value received.
         is: String,
     },
-    /// The coordinator holds as much as it may.
+    /// A coordinator limit has been reached.
     #[error("there are {max} {what}, and no more are kept")]
     Full {
-        /// What there is too much of.
+        /// The kind of object that is limited.
         what: &'static str,
         /// The limit.
         max: usize,
@@ -92,7 +92,7 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// For programs.
+    /// Returns the machine-readable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -106,7 +106,7 @@ impl Refused {
         }
     }
 
-    /// What to do about it.
+    /// Returns advice on how to resolve the error.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
@@ -122,7 +122,7 @@ impl Refused {
         }
     }
 
-    /// As a client sees it.
+    /// Converts the error to the failure returned to clients.
     #[must_use]
     pub fn failure(&self) -> Failure {
         let retry_after_ms = if matches!(self, Self::Full { .. }) { 1_000 } else { 0 };

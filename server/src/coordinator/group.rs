@@ -1,13 +1,8 @@
-//! One consumer group: members, what each should own, and what each may own.
+//! One native consumer group: members, target assignment and partition ownership.
 //!
-//! The rule that keeps a partition from having two readers: a partition that was ever in a reply to a member *may be
-//! owned* by it (`may_own`), from the moment that the reply is made, whether or not it arrives, until the member,
-//! knowing that the partition is no longer its own, reports that it has given it up; or until the member is removed. While
-//! one member may own it, it is in no reply to another.
+//! A partition never has two consumers. A member *may own* a partition (`may_own`) from the moment a reply assigns it, whether or not the reply arrives, until the member acknowledges its revocation or is removed. During that time it is not assigned to any other member.
 //!
-//! "Knowing" is told by the epoch: every reply that changes a member's assignment carries a new one, and only a heartbeat
-//! that carries the newest is believed about what was given up. An older one comes from a member that has not seen
-//! the last reply (it is answered with the same again), or was delayed on the way (nobody waits for the answer).
+//! Acknowledgements are tied to epochs. Every reply that changes an assignment carries a new epoch, and only a heartbeat with the latest epoch can acknowledge a revocation. An older epoch means that the member missed the last reply, which is then repeated, or that the heartbeat was delayed and its reply will be ignored.
 
 use super::{Part, Refused, assignor};
 use assignor::Subscriber;
@@ -17,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-/// A member that was told to give something up, and has not for this long, is removed, in ms.
+/// Time after which a member that has not acknowledged a revocation is removed, in ms.
 pub const REVOKE_MS_MAX: u64 = 300_000;
 /// Time between heartbeats of a member with nothing to wait for, in ms.
 pub const HEARTBEAT_MS: u64 = 1_000;
@@ -29,30 +24,29 @@ pub const HEARTBEAT_WAITING_MS: u64 = 100;
 pub(super) struct Member {
     /// The epoch of the newest reply that changed `assigned`.
     pub(super) epoch: i64,
-    /// The epoch that it was given when it joined. By an older one it speaks of an earlier membership: what it had then, others may
-    /// have had since.
+    /// The epoch issued when the member joined. Older epochs belong to an earlier membership, whose partitions may have had other owners since.
     pub(super) joined: i64,
-    /// The newest epoch that it has shown to know.
+    /// The latest epoch that the member has acknowledged.
     seen: i64,
     pub(super) topics: BTreeSet<Arc<str>>,
-    /// What it should own in the end.
+    /// The target assignment.
     target: BTreeSet<Part>,
-    /// What the last reply gave it: as much of `target` as was free.
+    /// The assignment in the last reply: the part of `target` that no other member owned.
     pub(super) assigned: BTreeSet<Part>,
-    /// What it may be reading: everything in `assigned`, and what it has not yet given up.
+    /// Partitions that the member may be consuming: `assigned` plus unacknowledged revocations.
     pub(super) may_own: BTreeSet<Part>,
-    /// Since which epoch, for those that it did not get as it joined.
+    /// The epoch at which each partition was assigned, except those assigned on joining.
     given: BTreeMap<Part, i64>,
     deadline_ms: u64,
     timeout_ms: u64,
     revoking_since_ms: Option<u64>,
     pub(super) client_id: String,
     pub(super) host: String,
-    /// The newest commit of each partition, as the member counts them.
+    /// The member's highest commit sequence number for each partition.
     pub(super) commits: RefCell<BTreeMap<Part, u64>>,
 }
 
-/// What a heartbeat says, checked for shape.
+/// A validated heartbeat.
 pub(super) struct Beat<'a> {
     pub(super) group: &'a str,
     pub(super) member: &'a str,
@@ -65,23 +59,23 @@ pub(super) struct Beat<'a> {
     pub(super) host: &'a str,
 }
 
-/// One group's members. Positions are kept elsewhere.
+/// The members of one native group. Committed offsets are stored separately.
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    /// Grows with every change of members, subscriptions or topics.
+    /// The group epoch, incremented by every change of members, subscriptions or topics.
     pub(super) epoch: i64,
     pub(super) members: BTreeMap<Arc<str>, Member>,
-    /// Who may own what: the `may_own` of all members.
+    /// The possible owner of each partition: an index over all members' `may_own`.
     holder: BTreeMap<Part, Arc<str>>,
-    /// About what the members take in memory, in bytes, as it was when partitions were assigned last.
+    /// Estimated memory use of the members as of the last assignment, in bytes.
     pub(super) bytes: usize,
 }
 
-/// What a member takes beside its topics and partitions, in bytes.
+/// Fixed memory overhead of a member, in bytes.
 const MEMBER_BYTES: usize = 1_024;
-/// What a topic that a member subscribes to takes, its name not counted.
+/// Memory per subscribed topic, excluding its name, in bytes.
 const TOPIC_BYTES: usize = 64;
-/// What a partition takes: meant for, given to and held by a member, and looked up by its name.
+/// Memory per partition in `target`, `assigned`, `may_own` and `holder`, in bytes.
 const PART_BYTES: usize = 256;
 
 impl Member {
@@ -90,14 +84,14 @@ impl Member {
         MEMBER_BYTES + topics + self.target.len() * PART_BYTES
     }
 
-    /// Whether it may own a partition, and what it says by an epoch is of that and not of an earlier time, after which others may have had it (KIP-1251 is about the same).
+    /// Returns whether the member has owned `part` without interruption since `epoch` (compare KIP-1251).
     pub(super) fn may_own_since(&self, part: &Part, epoch: i64) -> bool {
         self.may_own.contains(part) && self.given.get(part).is_none_or(|given| *given <= epoch)
     }
 }
 
 impl Group {
-    /// Takes a heartbeat. `next_epoch` gives numbers that were never given before. Returns the member's id.
+    /// Handles a heartbeat and returns the member id. `next_epoch` is the next unused epoch.
     pub(super) fn beat(
         &mut self,
         now_ms: u64,
@@ -120,7 +114,7 @@ impl Group {
         Ok(id)
     }
 
-    /// Removes a member. What it owned is free at once.
+    /// Removes a member and releases its partitions immediately.
     pub(super) fn remove(&mut self, member: &str, topics: &BTreeMap<Arc<str>, u32>) -> bool {
         let Some(gone) = self.members.remove(member) else { return false };
         for part in &gone.may_own {
@@ -130,13 +124,13 @@ impl Group {
         true
     }
 
-    /// Members that have been silent for too long, or do not give up what they should.
+    /// Returns the members whose session or revocation deadline has passed.
     pub(super) fn overdue(&self, now_ms: u64) -> Vec<Arc<str>> {
         let late = |m: &Member| m.deadline_ms <= now_ms || m.revoking_since_ms.is_some_and(|t| t.saturating_add(REVOKE_MS_MAX) <= now_ms);
         self.members.iter().filter(|(_, m)| late(m)).map(|(id, _)| Arc::clone(id)).collect()
     }
 
-    /// Computes anew who should own what.
+    /// Recomputes the target assignment.
     pub(super) fn assign(&mut self, topics: &BTreeMap<Arc<str>, u32>) {
         self.epoch += 1;
         let subscribers: Vec<Subscriber<'_>> =
@@ -148,12 +142,12 @@ impl Group {
         self.bytes = self.members.values().map(Member::bytes).sum();
     }
 
-    /// Whether a heartbeat asks for more than the group knows: a new member, or other topics.
+    /// Returns whether a heartbeat could increase memory use by adding a member or changing a subscription.
     pub(super) fn would_grow(&self, beat: &Beat<'_>) -> bool {
         self.members.get(beat.member).is_none_or(|member| member.topics != beat.topics)
     }
 
-    /// Members, and partitions that they may own or are given.
+    /// Returns the approximate number of members plus owned and assigned partitions.
     pub(super) fn parts(&self) -> usize {
         self.members.len() + 2 * self.holder.len()
     }
@@ -174,7 +168,7 @@ impl Group {
         wanted.min(member.timeout_ms / 3)
     }
 
-    /// Whether `topics` has anything to do with this group's subscriptions.
+    /// Returns whether any member subscribes to one of `topics`.
     pub(super) fn wants_any(&self, topics: &BTreeSet<Arc<str>>) -> bool {
         self.members.values().any(|m| m.topics.intersection(topics).next().is_some())
     }
@@ -202,11 +196,11 @@ impl Group {
         id
     }
 
-    /// Learns from a heartbeat what the member wants and what it has given up.
+    /// Applies the subscription and the acknowledged revocations of a heartbeat.
     fn listen(&mut self, id: &Arc<str>, beat: &Beat<'_>, topics: &BTreeMap<Arc<str>, u32>) -> Result<(), Refused> {
         let member = self.members.get_mut(id).expect("the caller has found it");
         if beat.epoch == 0 {
-            // A join that was answered before: the answer was lost, or this is a late copy. It proves nothing.
+            // A join, possibly retried or delayed, acknowledges nothing.
             return Ok(());
         }
         if beat.epoch > member.epoch || beat.epoch < member.seen.max(member.joined) {
@@ -234,7 +228,7 @@ impl Group {
         Ok(())
     }
 
-    /// Gives the member what it should own and nobody else may own.
+    /// Assigns the member those target partitions that no other member may own.
     fn grant(&mut self, id: &Arc<str>, next_epoch: &mut i64) {
         let member = self.members.get_mut(id).expect("the caller has found it");
         let free = |p: &&Part| self.holder.get(*p).is_none_or(|holder| holder == id);

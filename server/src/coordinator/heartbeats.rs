@@ -1,4 +1,4 @@
-//! Heartbeats of our own clients: members come, stay and go. What becomes of partitions by that is for `group` to say.
+//! Heartbeats of native clients, by which members join, stay and leave. Partition ownership is handled in `group`.
 
 use super::{
     Coordinator, LEAVE, NAME_BYTES_MAX, Part, Refused, SESSION_MS_DEFAULT, SESSION_MS_MAX, SESSION_MS_MIN, TOPICS_PER_MEMBER_MAX, at_most,
@@ -10,7 +10,7 @@ use millpond_wire::messages::{GroupHeartbeat, GroupHeartbeatReply};
 use std::sync::Arc;
 
 impl Coordinator {
-    /// Takes a member's sign of life. `host` is where it connects from, for people.
+    /// Handles a heartbeat. `host` is the client host, for display.
     pub fn heartbeat(&mut self, now_ms: u64, host: &str, request: &GroupHeartbeat) -> Result<GroupHeartbeatReply, Refused> {
         check_name("the group", &request.group)?;
         check_name("the member id", &request.member_id)?;
@@ -44,7 +44,7 @@ impl Coordinator {
     }
 
     fn leave(&mut self, request: &GroupHeartbeat) -> GroupHeartbeatReply {
-        // Leaving twice, or after having been expired, is fine: the answer to the first may have been lost.
+        // Leaving twice or after expiry succeeds, because the first response may have been lost.
         if let Some(group) = self.groups.get_mut(&request.group) {
             group.remove(&request.member_id, &self.counts);
             if group.members.is_empty() {

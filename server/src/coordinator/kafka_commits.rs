@@ -1,4 +1,4 @@
-//! Offset commits of Kafka's clients (OffsetCommit, TxnOffsetCommit): who may commit for which group. The rules are those of Kafka's group coordinator.
+//! Validation of Kafka offset commits (OffsetCommit, TxnOffsetCommit), following the rules of Kafka's group coordinator.
 //!
 //! | the group has       | generation or epoch below 0          | 0 or above                                   |
 //! |---------------------|--------------------------------------|----------------------------------------------|
@@ -20,9 +20,9 @@ use super::{
 use millpond_wire::messages::{CommitOffsets, Position};
 
 impl Coordinator {
-    /// Checks an offset commit, and returns what to write for it.
+    /// Validates an offset commit and returns the records to write.
     ///
-    /// The offsets are kept for `retention_ms`, if that is given, else for as long as all are.
+    /// The offsets are retained for `retention_ms` if given, otherwise for the configured retention.
     pub fn commit_from_kafka(
         &mut self,
         now: Times,
@@ -35,7 +35,7 @@ impl Coordinator {
         Ok(self.commit_checked(CommitTime { at_ms: now.kept_since_ms(), expires_ms }, speaker, positions))
     }
 
-    /// The same for a commit that is part of the transaction `number` of a producer.
+    /// Validates an offset commit that is part of a producer's transaction `number`, and returns the pending records to write.
     pub fn commit_in_transaction(
         &mut self,
         now: Times,

@@ -1,20 +1,24 @@
-//! Consumer groups, after Kafka's KIP-848: members send heartbeats, the coordinator decides who reads what.
+//! The group and transaction coordinator. Native groups are modelled on KIP-848: members send heartbeats and the coordinator assigns partitions.
 //!
-//! A state machine without effects; time is an argument (`now_ms`, monotonic). One coordinator serves the groups whose
-//! positions live in one partition of `__consumer_offsets` ([`partition_of`]) and runs on the core that owns it. The node
-//! * passes it heartbeats ([`Coordinator::heartbeat`]) and answers with what it returns;
-//! * calls [`Coordinator::expire`] about every second and [`Coordinator::set_topics`] after every change of the catalog;
-//! * for commits and deletions: appends the records it returns as one batch, and before anything else happens here; waits for the sync,
-//!   gives each to [`Coordinator::apply`], and only then answers;
-//! * before it answers [`Coordinator::fetch_offsets`]: waits until all that was appended before is applied;
-//! * after a start: replays its partition through `apply`. Members are not written down: they are unknown after a
-//!   restart, learn so from their next heartbeat, and join again. Their epochs begin elsewhere at every start
-//!   ([`Coordinator::with_epochs_after`]), so that nobody is taken for the member that it was before. A positions' topic is
-//!   known by its id.
+//! The coordinator is a pure state machine; time is an argument (`now_ms`, monotonic). One instance serves the groups of one `__consumer_offsets` partition ([`partition_of`]) and runs on the core that owns it. The node must:
 //!
-//! `positions` says who may commit, `heartbeats` how members come and go, `group` how a partition is kept from having two readers, `assignor` who should have it. Groups of Kafka's older sort, whose members share
-//! out among themselves, are in [`classic`], and those of Kafka's newer sort, which are written down, in [`consumer`]; [`transactions`] live beside them; a group with members is of one sort, and positions are the same for both. Everything is bounded by
-//! the constants below; past them requests are refused and nothing is dropped.
+//! - pass heartbeats to [`Coordinator::heartbeat`] and respond with the result;
+//! - call [`Coordinator::expire`] about every second, and [`Coordinator::set_topics`] after every catalog change;
+//! - for commits and deletions, append the returned records as one batch before any other call, wait for the sync, pass each to [`Coordinator::apply`], and only then respond;
+//! - wait until all earlier appends are applied before serving [`Coordinator::fetch_offsets`];
+//! - replay the partition through `apply` at startup.
+//!
+//! Native members are not persisted: after a restart their next heartbeat fails and they rejoin. Epochs start from a different base each time ([`Coordinator::with_epochs_after`]), so that requests from an earlier membership are fenced. Committed offsets refer to their topic by id.
+//!
+//! - `offsets`: committed offsets
+//! - `heartbeats`: native membership
+//! - `group`: exclusive partition ownership in native groups
+//! - `assignor`: the target assignment
+//! - [`classic`]: Kafka's classic groups, with client-side assignment
+//! - [`consumer`]: KIP-848 groups, which are persisted
+//! - [`transactions`]: transactional ids
+//!
+//! A group with members has exactly one type; committed offsets are common to all types. The constants below bound all state. At a limit, requests are rejected and nothing is evicted.
 
 mod admin;
 pub mod assignor;
@@ -50,33 +54,33 @@ use std::{
     sync::Arc,
 };
 
-/// Most groups with members.
+/// Maximum number of groups with members.
 pub const GROUPS_MAX: usize = 10_000;
-/// Most members of one group.
+/// Maximum number of members in one group.
 pub const MEMBERS_PER_GROUP_MAX: usize = 1_000;
-/// Most members of all groups.
+/// Maximum number of members across all groups.
 pub const MEMBERS_MAX: usize = 20_000;
-/// Most topics that one member may subscribe to.
+/// Maximum number of topics that one member may subscribe to.
 pub const TOPICS_PER_MEMBER_MAX: usize = 1_000;
-/// Most positions in one commit: its records must fit into one batch.
+/// Maximum number of offsets in one commit, whose records must fit into one batch.
 pub const POSITIONS_PER_COMMIT_MAX: usize = 1_000;
-/// Longest text kept with all positions of one commit together, in bytes, for the same reason.
+/// Maximum total metadata size of one commit, in bytes, so that it fits into one batch.
 pub const METADATA_PER_COMMIT_BYTES_MAX: usize = 256 * 1024;
 /// Longest name of a group, a member or a client, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Longest text kept with a position, in bytes.
+/// Maximum metadata size of one committed offset, in bytes.
 pub const METADATA_BYTES_MAX: usize = 4_096;
-/// Session timeout of a member that does not say, in ms.
+/// Default session timeout, in ms.
 pub const SESSION_MS_DEFAULT: u32 = 45_000;
 /// Shortest session timeout, in ms.
 pub const SESSION_MS_MIN: u32 = 1_000;
 /// Longest session timeout, in ms.
 pub const SESSION_MS_MAX: u32 = 1_800_000;
 
-/// Where epochs begin at most: it leaves room for all that will ever be given, and programs that read numbers as floats read them right.
+/// Maximum epoch base. Leaves headroom for all future epochs and keeps them exactly representable as floats.
 pub const EPOCHS_AFTER_MAX: u64 = (1 << 48) - 1;
 
-/// The epoch by which a member leaves.
+/// Member epoch that signals leaving the group.
 const LEAVE: i64 = -1;
 
 /// A partition of a topic.
@@ -94,24 +98,24 @@ impl fmt::Display for Part {
     }
 }
 
-/// What the coordinator needs to know of a topic.
+/// The topic metadata that the coordinator needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicView {
-    /// Differs between topics of the same name.
+    /// Distinguishes a recreated topic from its predecessor.
     pub topic_id: u64,
-    /// Partitions.
+    /// Number of partitions.
     pub partitions: u32,
 }
 
-/// The partition of `__consumer_offsets` that a group's positions live in. `partitions` is at least 1.
+/// Returns the `__consumer_offsets` partition that holds a group's state. `partitions` is at least 1.
 #[must_use]
 pub fn partition_of(group: &str, partitions: u32) -> u32 {
-    // FNV-1a: part of the format, since positions are looked for where it says.
+    // FNV-1a. The hash is part of the storage format, since it determines where offsets are found.
     let hash = group.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     (hash % u64::from(partitions.max(1))) as u32
 }
 
-/// A member that was removed by [`Coordinator::expire`], for the log.
+/// A member removed by [`Coordinator::expire`], for logging.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expired {
     /// Its group.
@@ -120,7 +124,7 @@ pub struct Expired {
     pub member: String,
 }
 
-/// There is as much as there may be of something.
+/// A limit that has been reached.
 struct Full {
     what: &'static str,
     max: usize,
@@ -142,62 +146,63 @@ impl From<Full> for classic::Refused {
 #[derive(Debug, Default)]
 pub struct Coordinator {
     topics: BTreeMap<Arc<str>, TopicView>,
-    /// Partitions by topic: what the assignor wants to know.
+    /// Partition count by topic, as input for the assignor.
     counts: BTreeMap<Arc<str>, u32>,
     groups: BTreeMap<String, Group>,
-    /// Groups of the other sort.
+    /// Classic groups.
     classic: BTreeMap<String, classic::Group>,
-    /// Those that have lost members that are in their records.
+    /// Classic groups whose records list members that have left.
     classic_changed: BTreeSet<String>,
-    /// Groups of Kafka's newer sort.
+    /// KIP-848 groups.
     consumer: BTreeMap<String, consumer::Group>,
-    /// What of those is not as it is written.
+    /// KIP-848 records that need to be written.
     consumer_changed: BTreeSet<consumer::Changed>,
     positions: BTreeMap<String, Positions>,
-    /// Positions that wait for the end of a transaction, and of whose.
+    /// Pending transactional offsets, by group, partition and producer id.
     pending: BTreeMap<String, BTreeMap<(Part, u64), records::Pending>>,
     /// See [`Coordinator::ends`].
     ends: u64,
     transactions: BTreeMap<String, transactions::Transaction>,
-    /// Those that are not as they are written.
+    /// Transactional ids with unpersisted changes.
     transactions_changed: BTreeSet<String>,
-    /// About what all take in memory.
+    /// Estimated memory use of `transactions`, in bytes.
     transactions_bytes: usize,
-    /// Committers and sequences of commits from outside that are written and not applied.
+    /// Committer and sequence number of non-member commits that are appended but not yet applied.
     written: BTreeMap<Key, (u64, u64)>,
-    /// About what the positions take in memory.
+    /// Estimated memory use of committed and pending offsets, in bytes.
     positions_bytes: usize,
-    /// What members and positions may take together, in bytes; no bound by itself.
+    /// Memory limit for members and offsets together, in bytes; unlimited by default.
     bytes_max: Option<usize>,
     epochs_given: i64,
     was_told_topics: bool,
     retention: Retention,
     usage: Usage,
-    /// Whose groups there are.
+    /// Per-user accounting of groups.
     shares: shares::Shares,
 }
 
 impl Coordinator {
-    /// No topics, no groups, and epochs from 1 on.
+    /// Creates an empty coordinator whose epochs start at 1.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same, with epochs after `given`. A coordinator that takes over from another one is given a number far from where that one
-    /// was, from chance: a member may ask by an epoch of the other one when it has joined here already.
+    /// Creates an empty coordinator whose epochs start after `base`.
+    ///
+    /// After a failover `base` is random and thus far from the previous coordinator's epochs. A request with an old epoch may still arrive after the member has rejoined.
     #[must_use]
     pub fn with_epochs_after(given: u64) -> Self {
         let epochs_given = i64::try_from(given.min(EPOCHS_AFTER_MAX)).expect("the constant fits");
         Self { epochs_given, ..Self::default() }
     }
 
-    /// Sets about how many bytes members and positions may take together: past it what would add to them is refused.
+    /// Sets the approximate memory limit for members and offsets. Above it, requests that would add state are rejected.
     pub fn bound_bytes(&mut self, bytes_max: usize) {
         self.bytes_max = Some(bytes_max);
     }
 
-    /// About how many bytes members and positions take.
+    /// Returns the estimated memory use of members, offsets and transactions, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let classic: usize = self.classic.values().map(|group| group.bytes).sum();
@@ -207,14 +212,13 @@ impl Coordinator {
         offsets + self.transactions_bytes + classic + consumer + native
     }
 
-    /// Groups, with members or with positions.
+    /// Returns the number of groups with members plus the number of groups with committed offsets.
     #[must_use]
     pub fn groups(&self) -> usize {
         self.groups.len() + self.classic.len() + self.consumer.len() + self.positions.len()
     }
 
-    /// The most members, owned partitions and positions that one group may have; what members of a classic group say of themselves counts as so many
-    /// positions as it is long.
+    /// Returns an upper bound on the members, owned partitions and offsets of any one group. Classic member metadata counts as the number of offsets of equal size.
     #[must_use]
     pub fn largest(&self) -> usize {
         let positions = self.positions.values().map(BTreeMap::len).max().unwrap_or(0);
@@ -231,11 +235,11 @@ impl Coordinator {
         Full { what: "bytes of members and positions", max: self.bytes_max.unwrap_or(usize::MAX) }
     }
 
-    /// Tells which topics there are now (internal ones left out). Returns tombstones for positions in topics that are
-    /// gone; writing them may wait, since such positions are hidden already. They may be split over several batches, each of which goes
-    /// through [`Coordinator::still_stale`] right before it is appended.
+    /// Sets the current topics, excluding internal ones, and returns tombstones for the offsets of deleted topics.
     ///
-    /// The first call goes through all positions, so it comes after the replay; later ones look only at what has changed.
+    /// Such offsets are hidden immediately, so the tombstones may be written later and in several batches. Each batch must pass through [`Coordinator::still_stale`] right before it is appended.
+    ///
+    /// The first call scans all offsets and must follow the replay. Later calls consider only changed topics.
     pub fn set_topics(&mut self, topics: BTreeMap<Arc<str>, TopicView>) -> Vec<Record> {
         let names: BTreeSet<Arc<str>> = self.topics.keys().chain(topics.keys()).cloned().collect();
         let changed: BTreeSet<Arc<str>> = names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
@@ -263,7 +267,7 @@ impl Coordinator {
         tombstones
     }
 
-    /// Removes members whose session is over.
+    /// Removes members whose session has expired.
     pub fn expire(&mut self, now_ms: u64) -> Vec<Expired> {
         let mut expired = Vec::new();
         for (name, group) in &mut self.groups {
@@ -280,7 +284,7 @@ impl Coordinator {
         expired
     }
 
-    /// Takes over one record of `__consumer_offsets`. `None` is a tombstone.
+    /// Applies one record of `__consumer_offsets`. A `None` value is a tombstone.
     pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), BadRecord> {
         match records::read(key, value)? {
             Entry::Position(key, value) => self.apply_position(key, value),
@@ -317,7 +321,7 @@ impl Coordinator {
         assert!(self.positions.values().all(|p| !p.is_empty()), "a group without positions is not kept among them");
     }
 
-    /// Whether a member can be added to a group of so many, or to one that is not there yet.
+    /// Checks that a member can be added to a group of size `members`, or to a new group if `None`.
     fn check_room(&self, members: Option<usize>) -> Result<(), Full> {
         let is = |what, max| Err(Full { what, max });
         match members {
@@ -332,14 +336,14 @@ impl Coordinator {
         self.groups.len() + self.classic.len() + self.consumer.len()
     }
 
-    /// Members of all groups.
+    /// Returns the number of members across all groups.
     fn members(&self) -> usize {
         let classic: usize = self.classic.values().map(classic::Group::people).sum();
         let consumer: usize = self.consumer.values().map(|g| g.members.len()).sum();
         classic + consumer + self.groups.values().map(|g| g.members.len()).sum::<usize>()
     }
 
-    /// The name, shared with the table of topics where it is there.
+    /// Returns the topic name, sharing the allocation in `topics` if the topic exists.
     fn interned(&self, topic: &str) -> Arc<str> {
         self.topics.get_key_value(topic).map_or_else(|| topic.into(), |(name, _)| Arc::clone(name))
     }
@@ -360,7 +364,7 @@ fn at_most(what: &'static str, is: usize, max: usize) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Partitions in order, by topic.
+/// Groups sorted partitions by topic.
 pub(crate) fn to_wire<'a>(parts: impl IntoIterator<Item = &'a Part>) -> Vec<TopicPartitions> {
     let mut topics: Vec<TopicPartitions> = Vec::new();
     for part in parts {

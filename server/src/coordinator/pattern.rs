@@ -1,14 +1,14 @@
-//! Patterns of names, as Kafka's clients give them: read as Rust's `regex` does, which is nearly the RE2 that Kafka's brokers have, and of bounded size.
+//! Size-limited regular expressions from Kafka clients. They use the syntax of the `regex` crate, which is nearly the RE2 of Kafka's brokers.
 
 use super::classic::Refused;
 use regex::{Regex, RegexBuilder};
 
 /// Longest pattern, in bytes.
 const BYTES_MAX: usize = 1_024;
-/// What a pattern may take in memory while it is looked at, in bytes.
+/// Maximum size of a compiled pattern, in bytes.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// What matches whole names alone.
+/// Compiles a pattern that must match the whole name.
 ///
 /// # Errors
 /// [`Refused::TooLong`] and [`Refused::Pattern`].

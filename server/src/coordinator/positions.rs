@@ -1,7 +1,6 @@
-//! Positions of groups: who may commit which, what is to be written for that, and what is kept.
+//! Committed offsets: validation of commits, their records, and the in-memory state.
 //!
-//! A commit is checked here, written and synced by the node, and only then taken over. A position's topic is known by its id: one in a topic that is gone is hidden at
-//! once, and its tombstone is written when there is time.
+//! A commit is validated here, written and synced by the node, and only then applied. Offsets refer to their topic by id. Those of a deleted topic are hidden at once, and their tombstones are written later.
 
 use super::{
     Coordinator, METADATA_BYTES_MAX, METADATA_PER_COMMIT_BYTES_MAX, POSITIONS_PER_COMMIT_MAX, Part, Refused, at_most, check_name,
@@ -15,15 +14,15 @@ use std::{
     sync::Arc,
 };
 
-/// What a position takes beside its text, in bytes.
+/// Memory per committed offset, excluding its metadata, in bytes.
 pub(super) const POSITION_BYTES: usize = 256;
-/// What a group with committed offsets takes beside them, in bytes.
+/// Fixed memory overhead of a group with committed offsets, in bytes.
 pub(super) const GROUP_BYTES: usize = 512;
 
-/// Committed offsets of one group. Most groups have few: what is kept of each lies outside of the nodes of the map, which have room for eleven.
+/// Committed offsets of one group. Values are boxed because most groups have few, while a B-tree node reserves space for eleven.
 pub(super) type Positions = BTreeMap<Part, Box<Value>>;
 
-/// When offsets are committed, in milliseconds since 1970, and when they expire if the client says so.
+/// Commit time and optional client-specified expiry time, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommitTime {
     pub(super) at_ms: i64,
@@ -34,25 +33,25 @@ pub(super) fn position_bytes(value: &Value) -> usize {
     POSITION_BYTES + value.metadata.len()
 }
 
-/// Whether a consumer can read from this offset. Kafka's clients also commit negative ones, such as -1 and -2 to reset a group. Those are kept in two's complement and
-/// returned to Kafka's clients as they came; everybody else sees no committed offset.
+/// Returns whether a consumer can read from this offset.
+///
+/// Kafka clients also commit negative offsets, such as -1 and -2 to reset a group. These are stored in two's complement and returned unchanged to Kafka clients; other clients see no committed offset.
 fn is_readable(offset: u64) -> bool {
     i64::try_from(offset).is_ok()
 }
 
-/// A commit that has been checked: what to write, and what to answer once it is synced.
+/// A validated commit: the records to write and the reply to send once they are synced.
 #[must_use = "a commit is kept only when its records are synced and applied"]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Commit {
-    /// To be appended as one batch. Empty if every position was refused.
+    /// Records to append as one batch. Empty if every offset was rejected.
     pub records: Vec<Record>,
     /// To be sent after the sync.
     pub reply: CommitOffsetsReply,
 }
 
 impl Coordinator {
-    /// Checks a commit. Positions that are refused are in the reply; the whole request is refused if its sender may not
-    /// commit at all.
+    /// Validates a commit. Rejected offsets are listed in the reply; the whole request fails if the sender may not commit.
     pub fn commit(&self, now_ms: i64, request: &CommitOffsets) -> Result<Commit, Refused> {
         check_name("the group", &request.group)?;
         let metadata: usize = request.positions.iter().map(|p| p.metadata.len()).sum();
@@ -65,7 +64,7 @@ impl Coordinator {
         Ok(self.commit_by(CommitTime { at_ms: now_ms, expires_ms: None }, request, member))
     }
 
-    /// Checks each position of a commit by somebody who may commit.
+    /// Validates each offset of a commit whose sender is already validated.
     pub(super) fn commit_by(&self, time: CommitTime, request: &CommitOffsets, member: Option<&Member>) -> Commit {
         let mut commit = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
         let mut bytes_left = self.bytes_left();
@@ -78,7 +77,7 @@ impl Coordinator {
         commit
     }
 
-    /// These records of a commit are written: nothing older of the same client may follow them.
+    /// Registers appended commit records, so that an older commit from the same client cannot follow them.
     pub fn written(&mut self, records: &[Record]) {
         for record in records {
             if let Ok(Entry::Position(key, Some(value))) = records::read(&record.key, record.value.as_deref())
@@ -89,7 +88,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes over a position that was written.
+    /// Applies a committed offset record.
     pub(super) fn apply_position(&mut self, key: Key, value: Option<Value>) {
         if value.as_ref().is_some_and(|value| self.written.get(&key) == Some(&(value.committer, value.sequence))) {
             self.written.remove(&key);
@@ -123,7 +122,7 @@ impl Coordinator {
         FetchOffsetsReply { positions: wanted.collect() }
     }
 
-    /// Of tombstones that [`Coordinator::set_topics`] has returned, those whose positions are still of topics that are gone.
+    /// Filters tombstones from [`Coordinator::set_topics`] down to those whose offsets still belong to deleted topics.
     #[must_use]
     pub fn still_stale(&self, tombstones: &[Record]) -> Vec<Record> {
         let is_stale = |record: &&Record| {
@@ -134,7 +133,7 @@ impl Coordinator {
         tombstones.iter().filter(is_stale).cloned().collect()
     }
 
-    /// The member that commits; `None` for a commit from outside.
+    /// Validates and returns the committing member; `None` for a non-member commit.
     fn committer(&self, request: &CommitOffsets) -> Result<Option<&Member>, Refused> {
         let group = self.groups.get(&request.group);
         if request.member_id.is_empty() {
@@ -211,7 +210,7 @@ impl Coordinator {
         *bytes_left = bytes_left.checked_sub(more).ok_or_else(|| Refused::from(self.full_of_bytes()))?;
         let newest = self.written.get(&key).copied().or_else(|| known.map(|value| (value.committer, value.sequence)));
         if outside != 0 && newest.is_some_and(|(committer, newest)| committer == outside && newest > sequence) {
-            // It was kept, so to speak, and then the newer one was.
+            // Report success, as if this commit had been applied before the newer one.
             return Ok(None);
         }
         Ok(Some(records::write(&key, Some(&value))))

@@ -1,5 +1,6 @@
-//! What the coordinator writes into `__consumer_offsets`: one record per group and partition, one per classic group with members, and
-//! one per group of Kafka's newer sort and each of its members; one per transactional id, and one per position that waits for the end of a transaction; and one that says whether a group has members.
+//! Format of the records in `__consumer_offsets`.
+//!
+//! There is one record per committed offset, non-empty classic group, KIP-848 group, KIP-848 member, transactional id and pending transactional offset. A usage record per group tracks whether it has members.
 //!
 //! ```text
 //!   a position
@@ -25,8 +26,7 @@
 //!   value  | version 1 (a byte) | prost StoredUsage {since when it has no members} |
 //! ```
 //!
-//! The topic's id is in the value, so that a position never outlives its topic into another one of the same name. Committer and
-//! sequence are those of a commit from outside, so that an older one of the same client that comes late is known, whoever leads then.
+//! The value contains the topic id, so that an offset never carries over to a recreated topic. `committer` and `sequence` are set for non-member commits, so that a delayed older commit from the same client is detected even after a failover.
 
 use super::{
     classic::StoredGroup,
@@ -58,7 +58,7 @@ pub(super) struct Key {
     pub(super) partition: u32,
 }
 
-/// A position as it is kept.
+/// A stored committed offset.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Value {
     #[prost(uint64, tag = "1")]
@@ -71,13 +71,13 @@ pub(super) struct Value {
     pub(super) committer: u64,
     #[prost(uint64, tag = "5")]
     pub(super) sequence: u64,
-    /// As the client has it; not there in what was written before it was kept.
+    /// The leader epoch sent by the client. Absent in records that predate this field.
     #[prost(sint32, optional, tag = "6")]
     pub(super) leader_epoch: Option<i32>,
-    /// When it was committed, in milliseconds since 1970; 0 in what was written before that was kept.
+    /// Commit time in milliseconds since 1970; 0 if the record predates this field or the clock was not trusted.
     #[prost(int64, tag = "7")]
     pub(super) committed_ms: i64,
-    /// When it expires, if the client has said how long to keep it (OffsetCommit 2 to 4).
+    /// Expiry time, if the client specified a retention (OffsetCommit v2 to v4).
     #[prost(int64, optional, tag = "8")]
     pub(super) expires_ms: Option<i64>,
 }
@@ -85,7 +85,7 @@ pub(super) struct Value {
 /// Whether a group has members.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct StoredUsage {
-    /// When it lost the last one, in milliseconds since 1970. Nothing if it has some.
+    /// Time at which the last member left, in milliseconds since 1970. `None` while there are members.
     #[prost(int64, optional, tag = "1")]
     pub(super) empty_since_ms: Option<i64>,
 }
@@ -110,7 +110,7 @@ struct TransactionKey {
     id: String,
 }
 
-/// A position that waits, and for the transaction of whom.
+/// Key of a pending transactional offset, including the producer id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(super) struct PendingKey {
     #[prost(string, tag = "1")]
@@ -123,7 +123,7 @@ pub(super) struct PendingKey {
     pub(super) producer_id: u64,
 }
 
-/// What it will be, and after which of the producer's transactions.
+/// A pending offset and the number of the transaction that it belongs to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Pending {
     #[prost(message, required, tag = "1")]
@@ -132,19 +132,19 @@ pub(super) struct Pending {
     pub(super) number: u32,
 }
 
-/// A record; without a value it says that what it is about is no more.
+/// A decoded record. A missing value is a tombstone.
 pub(super) enum Entry {
-    /// How far a group has come in a partition.
+    /// A committed offset.
     Position(Key, Option<Value>),
     /// A classic group's newest generation.
     Group(String, Option<StoredGroup>),
-    /// The epoch of a group of the newer sort.
+    /// The epoch of a KIP-848 group.
     Epoch(String, Option<StoredEpoch>),
-    /// A member of one, by the names of both.
+    /// A KIP-848 member, keyed by group and member id.
     Member(String, String, Option<StoredMember>),
-    /// What becomes of the transactions of an id.
+    /// The state of a transactional id.
     Transaction(String, Option<StoredTransaction>),
-    /// A position that waits.
+    /// A pending transactional offset.
     Pending(PendingKey, Option<Pending>),
     /// Whether a group has members.
     Usage(String, Option<StoredUsage>),

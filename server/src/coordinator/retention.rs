@@ -1,10 +1,8 @@
-//! How long committed offsets are kept when nobody uses them, and which groups without members are still known (KIP-211).
+//! Expiry of unused committed offsets and of empty groups (KIP-211).
 //!
-//! An offset expires when `offsets.retention.minutes` have passed since it was committed and since its group lost its last member. While there are members, offsets of the
-//! topics that they subscribe to never expire. A group is gone with its last offset.
+//! An offset expires when `offsets.retention.minutes` have passed both since its commit and since its group became empty. Offsets of topics that a member subscribes to never expire. A group is removed with its last offset.
 //!
-//! When a group lost its last member is written: another coordinator could not know it. Native members are not written, so a group that had some when its coordinator failed
-//! counts as left at that time.
+//! The time at which a group became empty is persisted for future coordinators. Native members are not persisted, so a native group counts as empty from the moment of a failover.
 
 use super::{
     Coordinator,
@@ -17,16 +15,16 @@ use crate::keyed::Record;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Committed offsets that are looked at in one go, and the most that expire in it.
+/// Maximum number of offsets scanned per pass. `EXPIRE_MAX` limits those expired per pass.
 const LOOK_MAX: usize = 10_000;
 const EXPIRE_MAX: usize = 1_000;
-/// A group without members and offsets is known for this long, as by Kafka until `offsets.retention.check.interval.ms` have passed.
+/// Time for which a group without members and offsets is remembered, like Kafka's `offsets.retention.check.interval.ms`.
 const KNOWN_MS: i64 = 600_000;
-/// What is known of the use of a group takes about so much memory, in bytes.
+/// Estimated memory per usage entry, in bytes.
 const USAGE_BYTES: usize = 128;
 const DAY_MS: i64 = 24 * 3_600 * 1_000;
 
-/// How long unused state is kept.
+/// Retention periods of unused state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// Committed offsets, in ms: Kafka's `offsets.retention.minutes`.
@@ -41,7 +39,7 @@ impl Default for Retention {
     }
 }
 
-/// Which groups have members, and since when others have none.
+/// Tracks which groups have members, and when the others became empty.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     in_use: BTreeSet<String>,
@@ -49,7 +47,7 @@ pub(super) struct Usage {
     empty_since: BTreeMap<String, i64>,
     /// Groups whose records are to be written.
     changed: BTreeSet<String>,
-    /// Where the search for expired offsets, and for groups to forget, goes on.
+    /// Resume points of the scans for expired offsets and for empty groups.
     next_offsets: String,
     next_empty: String,
 }
@@ -89,19 +87,19 @@ impl Coordinator {
         self.retention = retention;
     }
 
-    /// Whether there is such a group, or was one lately.
+    /// Returns whether the group exists or existed recently.
     pub(super) fn knows_group(&self, group: &str) -> bool {
         self.has_members(group) || self.positions.contains_key(group) || self.pending.contains_key(group) || self.usage.knows(group)
     }
 
-    /// Takes note of a group that has lost its last member: that it had some is written with that, and when it lost them by [`Coordinator::expire_offsets`].
+    /// Records that a group which just became empty was in use. [`Coordinator::expire_offsets`] later records the time.
     pub(super) fn note_left(&mut self, group: &str) {
         if !self.usage.in_use.contains(group) {
             self.usage.change(group, Some(StoredUsage { empty_since_ms: None }));
         }
     }
 
-    /// Forgets a group without members and offsets. Whether it was known.
+    /// Forgets a group without members and offsets. Returns whether it was known.
     pub(super) fn forget_group(&mut self, group: &str) -> bool {
         let was_known = self.usage.knows(group);
         if was_known {
@@ -115,7 +113,7 @@ impl Coordinator {
         classic || self.groups.contains_key(group) || self.consumer.contains_key(group)
     }
 
-    /// The topics that members of a group subscribe to. Nothing if that is not known: the members agree on something else than topics, or on a new generation.
+    /// Returns the topics that a group's members subscribe to; `None` if they are not consumers or their metadata cannot be parsed.
     pub(super) fn subscribed(&self, group: &str) -> Option<BTreeSet<String>> {
         match (self.groups.get(group), self.classic.get(group)) {
             (Some(group), _) => Some(group.members.values().flat_map(|m| &m.topics).map(ToString::to_string).collect()),
@@ -125,7 +123,7 @@ impl Coordinator {
         }
     }
 
-    /// Looks for offsets that have expired, some at a time: to be called about every second. Returns what is to be appended if nothing newer of the same key was.
+    /// Scans incrementally for expired offsets; call it about every second. The caller appends each returned record unless a newer one with the same key was appended.
     pub fn expire_offsets(&mut self, now_ms: i64) -> Vec<Record> {
         self.note_usage(now_ms);
         self.forget_empty_groups(now_ms);
@@ -159,7 +157,7 @@ impl Coordinator {
         let unused = positions.iter().filter(move |(part, _)| subscribed.as_ref().is_some_and(|topics| !topics.contains(&*part.topic)));
         unused.filter_map(move |(part, value)| {
             if value.committed_ms == 0 {
-                // Written by a version that did not keep the time: it counts from now on.
+                // The commit time is unknown, for example in a record from an older version. Retention starts now.
                 let value = Value { committed_ms: now_ms, ..(**value).clone() };
                 return Some(records::write(&key(name, part), Some(&value)));
             }
@@ -169,7 +167,7 @@ impl Coordinator {
         })
     }
 
-    /// Takes note of groups that have members now, or have lost them.
+    /// Updates the usage of groups that gained their first member or lost their last.
     fn note_usage(&mut self, now_ms: i64) {
         let classic = self.classic.iter().filter(|(_, group)| !group.members.is_empty()).map(|(name, _)| name);
         let in_use = self.groups.keys().chain(self.consumer.keys()).chain(classic);
@@ -192,14 +190,14 @@ impl Coordinator {
         gone.iter().for_each(|name| self.usage.change(name, None));
     }
 
-    /// The use of a group was read from the log. What was written here is known already.
+    /// Applies a usage record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_usage(&mut self, group: &str, stored: Option<StoredUsage>) {
         if !self.was_told_topics {
             self.usage.set(group, stored);
         }
     }
 
-    /// Writes of which groups the use has changed, in batches.
+    /// Writes the changed usage records in batches.
     pub(super) fn write_usage<E>(&mut self, put: &mut impl FnMut(Vec<Record>) -> Result<(), E>) -> Result<(), E> {
         while !self.usage.changed.is_empty() {
             let some = self.usage.changed.iter().take(EXPIRE_MAX);

@@ -1,34 +1,32 @@
-//! Limits the part of the room for groups that one user may take, so that there is some for the others.
+//! Per-user limit on group capacity, so that one user cannot starve the others.
 //!
-//! A group belongs to the user that was the first to use it since the coordinator started. While less than half of the memory and of the number of groups is
-//! used, everybody may use them. After that, a user whose groups take a quarter or more of either can create no more groups. Those that there
-//! are go on: their members must be able to commit.
+//! A group belongs to the first user that used it since the coordinator started. There is no limit until half of the memory or of the maximum group count is in use. Beyond that, a user with a quarter or more of either cannot create groups. Existing groups keep working, because their members must be able to commit.
 
 use super::{Coordinator, GROUP_BYTES, GROUPS_MAX, classic::Refused, positions::position_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Users' groups are counted once there are so many new ones...
+/// Minimum number of new groups between recounts of per-user usage.
 const NEW_GROUPS_MIN: usize = 50;
-/// ...and at least one in so many of all, so that a new group costs little.
+/// New groups must also make up one in this many of all groups, which amortizes the cost of a recount.
 const NEW_GROUPS_PART: usize = 64;
-/// How often a user whose groups take too much is looked at again, in ms.
+/// Interval between recounts while a user is over the limit, in ms.
 const RECOUNT_MS: u64 = 10_000;
 
-/// Whose groups there are.
+/// Per-user accounting of groups.
 #[derive(Debug, Default)]
 pub(super) struct Shares {
     /// The user of each group.
     owners: BTreeMap<String, String>,
     /// Users that can create no more groups.
     exceeded: BTreeSet<String>,
-    /// New groups since users' groups were counted.
+    /// Number of new groups since the last recount.
     uncounted: usize,
-    /// When users' groups are counted again, if some take too much; in ms of the monotonic clock.
+    /// Time of the next recount while a user is over the limit, in monotonic ms.
     recount_ms: u64,
 }
 
 impl Coordinator {
-    /// A user is about to use a group. Refused if that would create it, and the user's groups take too much room.
+    /// Checks that `user` may use `group`. Fails if that would create the group and the user is over the limit.
     pub fn check_share(&mut self, user: &str, group: &str) -> Result<(), Refused> {
         if !self.knows_group(group) {
             self.shares.uncounted += 1;
@@ -45,7 +43,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Lets users create groups again whose groups take less by now.
+    /// Periodically recounts usage to unblock users that have dropped below the limit.
     pub(super) fn review_shares(&mut self, now_ms: u64) {
         if !self.shares.exceeded.is_empty() && now_ms >= self.shares.recount_ms {
             self.shares.recount_ms = now_ms + RECOUNT_MS;
@@ -73,7 +71,7 @@ impl Coordinator {
         self.shares = shares;
     }
 
-    /// About how many bytes a group takes.
+    /// Returns the estimated memory use of a group, in bytes.
     fn bytes_of(&self, group: &str) -> usize {
         let positions =
             self.positions.get(group).map_or(0, |all| all.values().map(|value| position_bytes(value)).sum::<usize>() + GROUP_BYTES);

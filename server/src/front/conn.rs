@@ -1,9 +1,8 @@
-//! What the two tasks of a connection share: the queue of answers, and what the sweeper looks at.
+//! State shared by a connection's reader and writer: the response queue and the timestamps for timeouts.
 //!
-//! A queued answer costs memory until it is sent. Three bounds: answers and bytes of a connection, and bytes of all connections of
-//! the core ([`Queued`]). Past any of them nothing more is read from the connection. One answer is always let in, so that
-//! every connection gets on; that one is small, since a request too long for it takes memory of its own ([`LONG_BYTES`]), and only
-//! once no request before it has to wait its turn: whoever holds that memory will soon be carried out.
+//! A queued response holds memory until it is sent. Reading pauses at any of three limits: responses per connection, bytes per connection, and bytes of all connections on the core ([`Queued`]).
+//!
+//! One response is always admitted, so every connection makes progress. It is small, because a request above [`LONG_BYTES`] acquires its own permit. That permit is acquired only once no deferred request is ahead, so its holder executes soon.
 
 use super::{kafka, login::Login, signal::Signal};
 use crate::{
@@ -21,30 +20,30 @@ use std::{
     rc::Rc,
 };
 
-/// Answers of one connection that are not sent yet; past it nothing is read from it.
+/// Maximum unsent responses per connection; reading pauses at the limit.
 pub(super) const ANSWERS_MAX: usize = 1024;
 
-/// Memory of one connection's answers that are not sent yet, in bytes; past it nothing is read from it.
+/// Maximum memory of a connection's unsent responses, in bytes; reading pauses at the limit.
 pub(super) const QUEUED_BYTES_MAX: usize = 128 * 1024;
 
-/// A message of more bytes takes memory of its own while it waits.
+/// Size above which a queued message needs its own memory permit, in bytes.
 pub(super) const LONG_BYTES: usize = 4 * 1024;
 
-/// What an answer costs beside its bytes.
+/// Memory overhead per queued response, in bytes.
 const ANSWER_BYTES: usize = 256;
-/// Who has not shown who it is, as Kafka calls it.
+/// Kafka's principal for unauthenticated clients.
 pub(super) const ANONYMOUS: &str = "User:ANONYMOUS";
-/// What each batch of a request costs until it is answered.
+/// Memory charged per produced batch until the response is sent, in bytes.
 pub(super) const OUTCOME_BYTES: usize = 512;
 
-/// Bytes of one fetch's answer on a new connection. It grows with what the client is seen to take.
+/// Initial fetch response limit of a connection, in bytes. It grows with the client's observed throughput.
 pub(super) const FETCH_BYTES_FIRST: usize = 64 * 1024;
-/// An answer that is sent within this time is followed by larger ones, in ns.
+/// Send time below which the fetch limit grows, in ns.
 const QUICK_NS: Nanos = 100_000_000;
-/// One that takes longer is followed by smaller ones, in ns.
+/// Send time above which the fetch limit shrinks, in ns.
 const SLOW_NS: Nanos = 1_000_000_000;
 
-/// Answers of all connections of a core.
+/// Memory accounting for the queued responses of all connections on a core.
 #[derive(Debug)]
 pub(super) struct Queued {
     bytes: Cell<usize>,
@@ -52,83 +51,83 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    /// At most about `max` bytes in all, but for one answer of each connection.
+    /// Creates a budget of about `max` bytes; each connection may exceed it by one response.
     pub(super) fn new(max: usize) -> Self {
         Self { bytes: Cell::new(0), max }
     }
 
-    /// Bytes that they take.
+    /// Bytes in use.
     pub(super) fn used(&self) -> usize {
         self.bytes.get()
     }
 }
 
-/// Which protocol a connection speaks, as its first bytes tell.
+/// A connection's protocol, detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Speaks {
-    /// Our own.
+    /// The native protocol.
     Native,
-    /// Kafka's.
+    /// The Kafka protocol.
     Kafka,
 }
 
-/// What is asked, to be carried out when its turn comes.
+/// A request that executes when it reaches the head of the queue.
 pub(super) enum Asked {
-    /// In our own protocol.
+    /// A native request.
     Native {
-        /// The request's number.
+        /// Correlation id.
         correlation: u64,
-        /// What is asked.
+        /// Request kind.
         kind: Kind,
         /// The message, still to be decoded.
         meta: Bytes,
     },
-    /// In Kafka's; its body is still to be decoded.
+    /// A Kafka request whose body is not decoded yet.
     Kafka(Box<Request>),
 }
 
-/// How batches that were produced are answered.
+/// Protocol-specific data needed to encode a produce response.
 pub(super) enum Told {
-    /// In our own protocol.
+    /// The native protocol.
     Native {
-        /// The request's number.
+        /// Correlation id.
         correlation: u64,
-        /// What the client's quota asks of it.
+        /// Throttle time imposed by the client's quota.
         throttle_ms: u32,
     },
-    /// In Kafka's.
+    /// The Kafka protocol.
     Kafka(Box<kafka::produce::Told>),
 }
 
-/// An answer in the making.
+/// An entry of the response queue.
 pub(super) enum Answer<R: Rt> {
-    /// A whole frame.
+    /// An encoded response.
     Ready {
-        /// What was asked.
+        /// Request kind.
         kind: RequestKind,
-        /// When the request was whole.
+        /// When the request was fully received.
         began: Nanos,
         /// The frame.
         frame: Bytes,
     },
     /// Batches that were appended, or are on their way.
     Produced {
-        /// How they are answered.
+        /// Data for encoding the response.
         told: Told,
-        /// When the request was whole.
+        /// When the request was fully received.
         began: Nanos,
         /// One per batch; mostly one.
         outcomes: Outcomes<R>,
-        /// Its memory, if there are many.
+        /// Memory permit, if the request has many batches.
         held: Option<Held>,
     },
-    /// To be carried out when its turn comes.
+    /// A request that has not executed yet.
     Deferred {
-        /// What is asked.
+        /// The request.
         asked: Asked,
-        /// When the request was whole.
+        /// When the request was fully received.
         began: Nanos,
-        /// Its memory, if it is long.
+        /// Memory permit, if the request is large.
         held: Option<Held>,
     },
 }
@@ -144,7 +143,7 @@ impl Asked {
 }
 
 impl<R: Rt> Answer<R> {
-    /// What it costs in memory.
+    /// Memory charged for this entry, in bytes.
     fn cost(&self) -> usize {
         let more = match self {
             Self::Ready { frame, .. } => frame.len(),
@@ -156,9 +155,9 @@ impl<R: Rt> Answer<R> {
     }
 }
 
-/// One per batch of a request.
+/// The outcomes of a produce request, one per batch.
 pub(super) enum Outcomes<R: Rt> {
-    /// As mostly.
+    /// A single batch: the common case.
     One(Outcome<R>),
     /// In the order of the batches.
     Many(Vec<Outcome<R>>),
@@ -187,63 +186,63 @@ impl<R: Rt> Outcomes<R> {
     }
 }
 
-/// See the module. Times are monotonic; 0 stands for "not so".
+/// State shared by a connection's reader and writer tasks. Timestamps are monotonic; 0 means unset.
 pub(super) struct Conn<R: Rt> {
     pub(super) id: u64,
     pub(super) peer: SocketAddr,
-    /// What it has shown of itself, once it is open.
+    /// Transport security and certificate kind, set once the connection is open.
     pub(super) shown: Cell<Shown>,
-    /// How far it has come with showing who it is.
+    /// Authentication progress.
     pub(super) login: RefCell<Login>,
-    /// Who it is: `User:ANONYMOUS` for who has not shown it.
+    /// The principal; `User:ANONYMOUS` if unauthenticated.
     pub(super) principal: RefCell<Rc<str>>,
     /// When it was accepted.
     pub(super) opened: Nanos,
-    /// Its `Hello` has come.
+    /// Whether a valid first request has been received.
     pub(super) greeted: Cell<bool>,
-    /// The node that speaks, 0 for a client; from the `Hello`.
+    /// The peer's node id from its `Hello`; 0 for a client.
     pub(super) from_node: Cell<u64>,
-    /// What a client of Kafka reads, if it says that once; not there while a fetch of it is carried out.
+    /// Kafka fetch session, if any. Taken out while a fetch executes.
     pub(super) session: RefCell<Option<kafka::sessions::Session>>,
     /// From the `Hello`.
     pub(super) client_id: RefCell<Rc<str>>,
     pub(super) answers: RefCell<VecDeque<Answer<R>>>,
-    /// What the answers cost that are queued or being made or sent.
+    /// Memory of responses that are queued, being built or being sent, in bytes.
     cost: Cell<usize>,
     /// Deferred requests that are queued or being carried out.
     deferred: Cell<usize>,
-    /// The part of it that has left the queue.
+    /// The part of `cost` that has been dequeued but not sent yet.
     cost_leaving: Cell<usize>,
     queued: Rc<Queued>,
-    /// Most bytes of the next fetch's answer.
+    /// Size limit of the next fetch response, in bytes.
     fetch_bytes: Cell<usize>,
-    /// The reader has waited for room in the queue since.
+    /// When the reader started waiting for queue capacity.
     pub(super) blocked: Cell<Nanos>,
-    /// The receive buffer holds memory that others may wait for.
+    /// Whether the receive buffer holds pooled memory.
     pub(super) charged: Cell<bool>,
-    /// Wakes the writer: there is an answer, or there will be none any more.
+    /// Wakes the writer when a response is queued or the reader has ended.
     pub(super) work: Signal,
-    /// Wakes the reader: room for an answer, or something to look at.
+    /// Wakes the reader when queue capacity is freed or the connection's state changes.
     pub(super) poke: Signal,
-    /// Ends the writer wherever it is.
+    /// Interrupts the writer.
     pub(super) killed: Signal,
-    /// The reader adds no more answers.
+    /// Set once the reader queues no more responses.
     pub(super) ended: Cell<bool>,
-    /// The connection is of no more use.
+    /// Set once the connection is closed or broken.
     pub(super) dead: Cell<bool>,
-    /// Wakes the writer at the end: the reader has seen the last of what the client sent.
+    /// Wakes the writer when the reader has finished discarding input.
     pub(super) lingered: Signal,
-    /// The reader still reads, to throw away: the client should see the last answer before it sees a reset.
+    /// Set while the reader discards input, so that the client receives the last response before a reset.
     pub(super) lingering: Cell<bool>,
-    /// The reader has waited for bytes since.
+    /// When the reader started waiting for bytes.
     pub(super) receiving: Cell<Nanos>,
-    /// The buffer has held a part of a frame since, and how long that frame is, in bytes.
+    /// When the partial frame in the buffer began, and its full length in bytes.
     pub(super) partial: Cell<(Nanos, usize)>,
-    /// The writer has been at the same piece since.
+    /// When the writer started sending the current chunk.
     pub(super) sending: Cell<Nanos>,
-    /// Nothing is read until then: the client is over its quota.
+    /// Time until which reading is paused because the client exceeded its quota.
     pub(super) silent_until: Cell<Nanos>,
-    /// The receive buffer is large and may be given back if nothing comes.
+    /// Whether the receive buffer is large and can be released when idle.
     pub(super) roomy: Cell<bool>,
     /// The producer that writes transactions on this connection, once its coordinator has confirmed it.
     pub(super) transactional: RefCell<Option<TransactionalProducer>>,
@@ -252,7 +251,7 @@ pub(super) struct Conn<R: Rt> {
     tasks: Cell<u8>,
 }
 
-/// Who writes a transaction: a client may write by the transactional ids that ACLs permit, and only with the producer id that belongs to each.
+/// A verified transactional producer. A client may use only the transactional ids that ACLs permit, each with its own producer id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TransactionalProducer {
     pub(super) transactional_id: Box<str>,
@@ -299,7 +298,7 @@ impl<R: Rt> Conn<R> {
         }
     }
 
-    /// Adds an answer. The writer is woken if it may be waiting for one.
+    /// Queues a response and wakes the writer if the queue was empty.
     pub(super) fn push(&self, answer: Answer<R>) {
         self.add_cost(answer.cost() as isize);
         if matches!(answer, Answer::Deferred { .. }) {
@@ -318,18 +317,18 @@ impl<R: Rt> Conn<R> {
         }
     }
 
-    /// Whether another answer would be one too many.
+    /// Whether the response queue is at one of its limits.
     pub(super) fn is_full(&self) -> bool {
         let over = self.queued.bytes.get() > self.queued.max && self.cost.get() > 0;
         over || self.answers.borrow().len() >= ANSWERS_MAX || self.cost.get() > QUEUED_BYTES_MAX
     }
 
-    /// Whether no request waits for its turn or is carried out.
+    /// Whether no deferred request is queued or executing.
     pub(super) fn defers_nothing(&self) -> bool {
         self.deferred.get() == 0
     }
 
-    /// Waits until `may`, or until the connection is dead; for the reader.
+    /// Blocks the reader until `ready` returns true or the connection is dead.
     pub(super) async fn wait_room(&self, now: Nanos, may: impl Fn(&Self) -> bool) {
         while !may(self) && !self.dead.get() {
             self.blocked.set(now.max(1));
@@ -338,7 +337,7 @@ impl<R: Rt> Conn<R> {
         self.blocked.set(0);
     }
 
-    /// Takes the answer at the front. It costs memory until [`Conn::sent`].
+    /// Dequeues the next response. Its memory stays charged until [`Conn::sent`].
     pub(super) fn pop(&self) -> Option<Answer<R>> {
         let answer = self.answers.borrow_mut().pop_front();
         if let Some(answer) = &answer {
@@ -347,7 +346,7 @@ impl<R: Rt> Conn<R> {
         answer
     }
 
-    /// A deferred request has been carried out.
+    /// Records that a deferred request has finished executing.
     pub(super) fn carried_out(&self) {
         self.deferred.set(self.deferred.get() - 1);
         if self.blocked.get() != 0 {
@@ -355,7 +354,7 @@ impl<R: Rt> Conn<R> {
         }
     }
 
-    /// All that has left the queue is sent: has the reader go on if it waited for room.
+    /// Releases the memory of all dequeued responses and wakes a blocked reader.
     pub(super) fn sent(&self) {
         self.add_cost(-(self.cost_leaving.take() as isize));
         if self.blocked.get() != 0 {
@@ -363,13 +362,12 @@ impl<R: Rt> Conn<R> {
         }
     }
 
-    /// Most bytes of a fetch's answer: what the client has been seen to take within a moment, so that one that takes little
-    /// does not hold much.
+    /// Returns the fetch response limit, which adapts to the client's throughput so that slow clients hold little memory.
     pub(super) fn fetch_bytes(&self) -> usize {
         self.fetch_bytes.get()
     }
 
-    /// An answer of `bytes` bytes took `took` to be sent.
+    /// Adapts the fetch limit after sending `bytes` bytes in `took` ns.
     pub(super) fn took(&self, bytes: usize, took: Nanos) {
         let allowed = self.fetch_bytes.get();
         if took > SLOW_NS {
@@ -379,42 +377,42 @@ impl<R: Rt> Conn<R> {
         }
     }
 
-    /// Ends it without another word.
+    /// Closes the connection without sending pending responses.
     pub(super) fn kill(&self) {
         self.dead.set(true);
         self.poke.set();
         self.killed.set();
     }
 
-    /// Counts down its tasks. True when none is left.
+    /// Records that one of the two tasks has ended. Returns true if both have.
     pub(super) fn one_task_ended(&self) -> bool {
         self.tasks.set(self.tasks.get() - 1);
         self.tasks.get() == 0
     }
 
-    /// It has shown that it is this user.
+    /// Marks the connection as authenticated as `user`.
     pub(super) fn know(&self, user: &str) {
         self.login.replace(Login::Done);
         self.principal.replace(format!("User:{user}").into());
     }
 
-    /// The user that it has shown to be; `None` for nodes, and for clients that have shown nothing.
+    /// Returns the authenticated user; `None` for nodes and unauthenticated clients.
     pub(super) fn user(&self) -> Option<String> {
         let is_user = self.shown.get() != Shown::Node && self.is_known();
         is_user.then(|| self.principal.borrow().trim_start_matches("User:").to_owned())
     }
 
-    /// Whether it has shown who it is: a user, or a node.
+    /// Whether the peer has authenticated as a user or a node.
     pub(super) fn is_known(&self) -> bool {
         self.shown.get() == Shown::Node || matches!(&*self.login.borrow(), Login::Done)
     }
 
-    /// The client's own name for itself.
+    /// Returns the client id.
     pub(super) fn client(&self) -> Rc<str> {
         Rc::clone(&self.client_id.borrow())
     }
 
-    /// Reads nothing for so many ms.
+    /// Pauses reading for `ms` milliseconds.
     pub(super) fn silence(&self, now: Nanos, ms: u32) {
         if ms > 0 {
             self.silent_until.set(self.silent_until.get().max(now + u64::from(ms) * 1_000_000));

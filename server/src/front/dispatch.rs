@@ -1,4 +1,4 @@
-//! What a frame asks for: produced batches are appended at once, all else waits for its turn in the queue of answers.
+//! Dispatches native frames: produced batches are appended immediately; other requests are deferred through the response queue.
 
 use super::{
     Front,
@@ -21,25 +21,24 @@ use millpond_wire::{
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use std::rc::Rc;
 
-/// The largest message, in bytes, its payload not counted: what it decodes to may be many times as large.
+/// Maximum message size excluding the payload, in bytes. The decoded form may be many times larger.
 const META_BYTES_MAX: usize = 1024 * 1024;
-/// Most parts of a message, nested ones not counted: each takes two bytes at the least, and many times as much once it is decoded.
+/// Maximum top-level fields per message. A field takes as little as two bytes encoded and many times that decoded.
 const PARTS_MAX: usize = 10_000 + 100;
-/// A batch that is smaller than this part of the buffer that it came in (a numerator and a denominator) is copied, so that it does
-/// not keep all of that: memory is charged for what is kept and not for what keeps it.
+/// Fraction of the receive buffer (numerator, denominator) below which a batch is copied. Otherwise it would pin the whole buffer while being charged only for its own size.
 pub(super) const KEPT_PART: (usize, usize) = (3, 4);
-/// Most batches of one request.
+/// Maximum batches per request.
 pub(super) const BATCHES_MAX: usize = 1_024;
-/// A request of more batches takes memory of its own until it is answered.
+/// Batch count above which a request holds its own memory permit until the response is sent.
 pub(super) const BATCHES_FEW: usize = 8;
 /// Longest client id, in bytes.
 pub(super) const CLIENT_ID_BYTES_MAX: usize = 255;
 
-/// Whether the connection goes on.
+/// Whether the connection stays open after a frame.
 pub(super) enum Flow {
-    /// It does.
+    /// Keep reading.
     Go,
-    /// It ends with this frame.
+    /// Send this frame and close.
     Refuse(Kind, Bytes),
 }
 
@@ -47,7 +46,7 @@ fn bad_request(message: impl Into<String>) -> Failure {
     Failure::new(Code::BadRequest, message, "this is a fault of the client: update it")
 }
 
-/// The answer to bytes that are no frame of ours: with the number of the request, where that can be told.
+/// Encodes the error response for an invalid frame, with its correlation id if readable.
 pub(super) fn refusal(buf: &BytesMut, error: &FrameError) -> Bytes {
     let code = match error {
         FrameError::TooLarge { .. } => Code::TooLarge,
@@ -58,13 +57,13 @@ pub(super) fn refusal(buf: &BytesMut, error: &FrameError) -> Bytes {
     let correlation = head.and_then(|h| h.get(8..16)?.try_into().ok()).map_or(0, u64::from_le_bytes);
     let mut frame = BytesMut::from(&encode(Kind::Hello, Flags::FAILURE, correlation, &failure, 0)[..]);
     if let (FrameError::Kind(_), Some(head)) = (error, head) {
-        // The kind as it was asked for: whoever asked knows it.
+        // Echo the unknown kind, which the client recognizes.
         frame[4..6].copy_from_slice(&head[4..6]);
     }
     frame.freeze()
 }
 
-/// How many fields a message has, nested ones not counted, as far as it can be told: what does not parse is told by its decoder.
+/// Counts a message's top-level fields up to the first malformed one, which the decoder reports later.
 pub(super) fn parts(mut meta: &[u8]) -> usize {
     let mut parts = 0;
     while !meta.is_empty() {
@@ -77,7 +76,7 @@ pub(super) fn parts(mut meta: &[u8]) -> usize {
     parts
 }
 
-/// Takes one frame, which came in a buffer of so many bytes.
+/// Handles one frame that arrived in a receive buffer of `buffer_bytes` bytes.
 pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, frame: Frame, now: Nanos, buffer_bytes: usize) -> Flow {
     if frame.flags != Flags::REQUEST {
         return refuse(&frame, &bad_request("a reply, where only requests are taken"));
@@ -106,7 +105,7 @@ pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, fr
             let message = format!("a {kind:?} request is for nodes among themselves, and this connection has not shown that it is one");
             fail(front, conn, &frame, now, &Failure::new(Code::BadRequest, message, NO_NODE));
         }
-        // Batches for what it leads it takes all the same.
+        // Produce is exempt: a node that is catching up still accepts batches for partitions it leads.
         kind if front.core.cluster.learning.get() && kind.is_for_clients() && kind != Kind::Produce && conn.from_node.get() == 0 => {
             fail(front, conn, &frame, now, &learning());
         }
@@ -126,7 +125,7 @@ pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, fr
             } else {
                 None
             };
-            // Copied, so that it does not keep the buffer that it came in.
+            // Copy, to avoid pinning the receive buffer.
             let meta = Bytes::copy_from_slice(&frame.meta);
             let asked = Asked::Native { correlation: frame.correlation, kind, meta };
             conn.push(Answer::Deferred { asked, began: now, held });
@@ -139,17 +138,17 @@ fn refuse(frame: &Frame, failure: &Failure) -> Flow {
     Flow::Refuse(frame.kind, encode(frame.kind, Flags::FAILURE, frame.correlation, failure, 0))
 }
 
-/// Answers with a failure; the connection goes on.
+/// Queues a failure response and keeps the connection open.
 fn fail<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos, failure: &Failure) {
     front.core.counters.borrow_mut().count_error(failure.code());
     let reply = encode(frame.kind, Flags::FAILURE, frame.correlation, failure, 0);
     conn.push(Answer::Ready { kind: frame.kind.into(), began: now, frame: reply });
 }
 
-/// What to do where a node is not taken for one.
+/// Advice for a peer that is not authenticated as a node.
 const NO_NODE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of --tls-node-ca has signed";
 
-/// Whether whoever is at the other end may speak as a node: anybody where nobody can tell, else who has shown that it is one.
+/// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only with a node certificate.
 pub(super) fn may_be_node<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> bool {
     !(front.core.config.tls || front.core.config.authenticate) || conn.shown.get() == Shown::Node
 }
@@ -189,14 +188,14 @@ fn hello<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> 
     Flow::Go
 }
 
-/// A client says something of who it is. Whoever is refused has to connect again.
+/// Handles one authentication step. A failure closes the connection.
 async fn log_in<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
     let Login { mechanism, message } = match frame.message() {
         Ok(login) => login,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
     };
     if front.core.cluster.learning.get() {
-        // It may not know its users either.
+        // The user credentials may be stale too.
         return refuse(frame, &learning());
     }
     if !mechanism.is_empty() && (mechanism == login::PLAIN || !login::choose(conn, &mechanism)) {
@@ -258,7 +257,7 @@ async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Fra
             bytes = BytesMut::from(&bytes[..]);
         }
         let outcome = match Header::parse(&bytes) {
-            // Nothing here says whose transaction it is, and it must not slip into one of another client.
+            // The native protocol has no transactional id, so the batch could end up in another client's transaction.
             Ok(header) if header.is_transactional() => {
                 let failure =
                     Failure::new(Code::BadBatch, "transactions are not part of this protocol", "use a client of Kafka's protocol");

@@ -1,14 +1,8 @@
-//! The receive buffer of a connection: tiny while it is idle, large while bytes pour in, and never larger than what
-//! its core can spare.
+//! A connection's receive buffer: small when idle, large under load, and bounded by the core's budget.
 //!
-//! The first [`FREE_BYTES`] are the connection's own ([`CONNECTION_BYTES`](crate::node::config::CONNECTION_BYTES) has them); all
-//! above is charged, by the buffer's whole capacity, to the core's memory for arriving frames. What a frame claims costs nothing: a buffer
-//! grows at most to twice what has arrived, and to no more than the frame needs.
+//! The first [`FREE_BYTES`] are covered by [`CONNECTION_BYTES`](crate::node::config::CONNECTION_BYTES). All further capacity is charged to the core's receive budget. A frame's declared length allocates nothing: the buffer grows to at most twice what has arrived, and no more than the frame needs.
 //!
-//! The memory has two halves. One is a pool: a frame that finds no room in it waits, in the order of asking. The other is a lane, for
-//! frames that wait, the newest first: there a frame takes memory for all of itself at once, and has room whatever its length is
-//! ([`MemoryPlan::frame_bytes_max`](crate::node::config::MemoryPlan::frame_bytes_max)), so that frames that hold the pool and want more of it never
-//! wait for each other alone. While somebody waits, half frames whose clients have fallen silent are closed sooner ([`super::sweep`]).
+//! The budget has two halves. One is a FIFO pool. The other is an overflow reserve that serves waiting frames newest first. It grants memory for a whole frame at once and fits any allowed length ([`MemoryPlan::frame_bytes_max`](crate::node::config::MemoryPlan::frame_bytes_max)), so partial frames that hold the pool cannot deadlock. Under memory pressure, connections that stall mid-frame are closed sooner ([`super::timeouts`]).
 
 use super::{Front, conn::Speaks, lane::InLane};
 use crate::node::budget::Held;
@@ -16,28 +10,28 @@ use bytes::BytesMut;
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::frame::HEAD_BYTES;
 
-/// What an idle connection keeps, in bytes.
+/// Buffer size of an idle connection, in bytes.
 const IDLE_BYTES: usize = 512;
-/// The least that is read at a time from one that is not idle, in bytes.
+/// Minimum read size of an active connection, in bytes.
 const READ_BYTES_MIN: usize = 2 * 1024;
-/// The most that is read at a time, in bytes, but for a larger frame.
+/// Maximum read size, in bytes, unless a frame is larger.
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// What no memory is charged for, in bytes.
+/// Buffer capacity that is not charged to the pool, in bytes.
 const FREE_BYTES: usize = 2 * 1024;
 
-/// See the module.
+/// An adaptively sized receive buffer and the memory charged for it.
 pub(super) struct Intake {
     pub(super) buf: BytesMut,
-    /// When the frame began whose part is in the buffer.
+    /// When the partial frame in the buffer began.
     pub(super) began: Nanos,
-    /// Bytes of the memory that `buf` is a part of.
+    /// Size of the allocation behind `buf`, in bytes.
     size: usize,
-    /// Which protocol its frames are of; not known before the first bytes.
+    /// The connection's protocol; `None` until the first bytes arrive.
     pub(super) speaks: Option<Speaks>,
     /// How much to read at a time.
     target: usize,
     charge: Option<Held>,
-    /// A frame goes past the pool.
+    /// Permit from the overflow reserve, if the current frame uses it.
     lane: Option<InLane>,
 }
 
@@ -46,7 +40,7 @@ fn frame_len(buf: &BytesMut, speaks: Option<Speaks>) -> Option<usize> {
     let len: [u8; 4] = buf.get(..4)?.try_into().ok()?;
     Some(match speaks? {
         Speaks::Native => 4 + u32::from_le_bytes(len) as usize,
-        // What is no length is refused when the frame is taken.
+        // A negative length is rejected when the frame is parsed.
         Speaks::Kafka => 4 + usize::try_from(i32::from_be_bytes(len)).unwrap_or(0),
     })
 }
@@ -61,7 +55,7 @@ impl Intake {
         if self.buf.is_empty() { 0 } else { frame_len(&self.buf, self.speaks).unwrap_or(HEAD_BYTES) }
     }
 
-    /// Bytes of the memory that frames in the buffer share: what a slice of it keeps.
+    /// Size of the underlying allocation, which any slice of the buffer pins.
     pub(super) fn size(&self) -> usize {
         self.size
     }
@@ -71,19 +65,19 @@ impl Intake {
         self.target > IDLE_BYTES
     }
 
-    /// Whether it holds memory that others may wait for.
+    /// Whether the buffer holds pooled memory.
     pub(super) fn is_charged(&self) -> bool {
         self.charge.is_some() || self.lane.is_some()
     }
 
-    /// Gives back what an idle connection does not need.
+    /// Releases the buffer if it is empty.
     pub(super) fn shrink(&mut self) {
         if self.buf.is_empty() {
             *self = Self { speaks: self.speaks, ..Self::new() };
         }
     }
 
-    /// Makes room for the next read. Waits for memory if a frame needs more than there is; dropped meanwhile, it has done nothing.
+    /// Reserves capacity for the next read, waiting for memory if a partial frame needs it. Cancel safe.
     pub(super) async fn make_room<R: Rt>(&mut self, front: &Front<R>) {
         let spare = self.buf.capacity() - self.buf.len();
         if self.buf.is_empty() {
@@ -106,15 +100,15 @@ impl Intake {
         self.renew(size);
     }
 
-    /// The same where no frame has begun. Never waits: small reads are free.
+    /// Reserves capacity when the buffer is empty. Never waits, because small reads are not charged.
     fn make_room_anew<R: Rt>(&mut self, front: &Front<R>, spare: usize) {
-        // A rest too small for a whole read is left to the frames that share its memory.
+        // Keep using the spare capacity only if it is large enough for a useful read.
         if self.lane.is_none() && spare > 0 && spare >= self.target / 2 {
             return;
         }
         let paid = self.lane.take().is_none() && self.missing(self.size).is_none();
         if paid && (self.target..=4 * self.target).contains(&self.size) && self.buf.try_reclaim(self.target) {
-            // Nobody has kept anything of it.
+            // No slice refers to the allocation any more, so it is reused.
             return;
         }
         self.buf = BytesMut::new();
@@ -128,7 +122,7 @@ impl Intake {
         self.renew(self.target);
     }
 
-    /// Moves what has arrived to memory of exactly so many bytes.
+    /// Moves the buffered bytes to a new allocation of exactly `size` bytes.
     fn renew(&mut self, size: usize) {
         let mut buf = BytesMut::with_capacity(size);
         buf.extend_from_slice(&self.buf);
@@ -136,13 +130,13 @@ impl Intake {
         self.size = size;
     }
 
-    /// Learns from a read of `n` bytes into `spare`: whether to read more at a time, or less.
+    /// Adapts the read size after reading `n` bytes into `spare` bytes of capacity.
     pub(super) fn learn(&mut self, n: usize, spare: usize) {
         self.target = if n >= spare {
             (self.target * 4).clamp(READ_BYTES_MIN, READ_BYTES_MAX)
         } else {
             let some = (n + n / 8).next_multiple_of(READ_BYTES_MIN);
-            // Slowly, since streams pause.
+            // Shrink gradually, since streams pause.
             some.max(self.target / 2).clamp(READ_BYTES_MIN, READ_BYTES_MAX)
         };
     }
@@ -159,7 +153,7 @@ impl Intake {
         }
     }
 
-    /// Bytes to be charged beyond what is.
+    /// Returns the additional bytes to charge for a buffer of `size` bytes.
     fn missing(&self, size: usize) -> Option<usize> {
         let held = self.charge.as_ref().map_or(0, |charge| charge.num_permits() * 1024);
         charged(size)?.checked_sub(held).filter(|missing| *missing > 0)
@@ -181,14 +175,14 @@ impl Intake {
             self.hold(memory);
         }
         if lane.is_some() {
-            // The lane has room for all of the frame.
+            // The overflow permit covers the whole frame.
             self.charge = None;
         }
         self.lane = lane;
     }
 }
 
-/// What a buffer of `size` bytes is charged; nothing if it is free.
+/// Returns the bytes charged for a buffer of `size` bytes; `None` if it is free.
 fn charged(size: usize) -> Option<usize> {
     size.checked_sub(FREE_BYTES).filter(|bytes| *bytes > 0)
 }

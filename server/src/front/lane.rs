@@ -1,9 +1,6 @@
-//! Memory for whole frames, for which the newest frame goes first.
+//! Overflow reserve for whole frames, served newest first.
 //!
-//! Whoever waits here waits because others hold the pool and do nothing with it ([`super::intake`]). The newest frame's client is the
-//! likeliest to be still there and to have all of its frame on the way; those who fall silent gather at the other end, where they
-//! keep nobody waiting. A frame takes its memory at once, all of it: nobody here waits for more. Several small ones fit beside each other,
-//! or one of the longest. One waits per connection.
+//! Frames wait here when stalled connections hold the receive pool ([`super::receive_buffer`]). The client of the newest frame is the most likely to be alive and sending; stalled ones sink to the back, where they block nothing. A frame acquires all its memory at once, so no holder waits for more. The reserve fits several small frames or one of the maximum size. Each connection has at most one waiter.
 
 use super::signal::Signal;
 use millpond_runtime::Nanos;
@@ -12,7 +9,7 @@ use std::{
     rc::Rc,
 };
 
-/// See the module.
+/// A memory reserve that grants whole frames, newest first.
 #[derive(Debug)]
 pub(super) struct Lane {
     all: usize,
@@ -41,7 +38,7 @@ impl Drop for InLane {
     }
 }
 
-/// Waits; leaves the row when dropped.
+/// Guard that removes a waiter from the queue on drop.
 struct InRow {
     lane: Rc<Lane>,
     called: Rc<Signal>,
@@ -50,18 +47,18 @@ struct InRow {
 impl Drop for InRow {
     fn drop(&mut self) {
         self.lane.waiting.borrow_mut().retain(|place| !Rc::ptr_eq(&place.called, &self.called));
-        // It may have been called just now; and if it has gone away, or there is more room, the next is.
+        // Pass the wake-up on: this waiter may have been cancelled after being woken, or memory may be left.
         self.lane.call_next();
     }
 }
 
 impl Lane {
-    /// Memory of so many bytes: the longest frame needs no more.
+    /// Creates a reserve of `bytes` bytes, which must fit the largest frame.
     pub(super) fn new(bytes: usize) -> Self {
         Self { all: bytes, free: Cell::new(bytes), waiting: RefCell::default() }
     }
 
-    /// Bytes that are taken.
+    /// Bytes in use.
     pub(super) fn used(&self) -> usize {
         self.all - self.free.get()
     }
@@ -85,7 +82,7 @@ impl Lane {
         InLane { lane: Rc::clone(self), bytes }
     }
 
-    /// Calls the newest, if there is room for it.
+    /// Wakes the waiter with the newest frame if that frame fits.
     fn call_next(&self) {
         let waiting = self.waiting.borrow();
         let newest = waiting.iter().max_by_key(|place| place.began);
@@ -116,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_goes_first() {
+    fn newest_frame_is_served_first() {
         let lane = Rc::new(Lane::new(10));
         let first = taken(poll(pin!(lane.take(0, 6))));
         let (mut second, mut third) = (Box::pin(lane.take(1, 7)), Box::pin(lane.take(2, 7)));
@@ -131,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn small_ones_fit_beside_each_other() {
+    fn small_frames_share_the_reserve() {
         let lane = Rc::new(Lane::new(10));
         let all = taken(poll(pin!(lane.take(0, 10))));
         let (mut second, mut third) = (Box::pin(lane.take(1, 5)), Box::pin(lane.take(2, 5)));
@@ -146,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_called_and_gone_calls_the_next() {
+    fn cancelled_waiter_wakes_the_next() {
         let lane = Rc::new(Lane::new(10));
         let first = taken(poll(pin!(lane.take(0, 10))));
         let (mut second, mut third) = (Box::pin(lane.take(1, 10)), Box::pin(lane.take(2, 10)));

@@ -1,46 +1,46 @@
-//! Who a client is, whichever protocol it speaks: by SCRAM, or, where nobody reads along and its protocol has it, by its password (PLAIN).
+//! SASL authentication for both protocols: SCRAM, or PLAIN on encrypted Kafka connections.
 //!
 //! ```text
 //!   Nobody ──choose──▶ Chosen ──say──▶ Challenged ──say──▶ Done       Refused: not again on this connection
 //! ```
 //!
-//! Where the server wants to know its clients (`--authenticate`), nothing else is answered before.
+//! With `--authenticate`, no other request is served before authentication completes.
 
 use super::{Front, conn::Conn};
 use crate::security::{self, Credential, Mechanism, Refused, Scram, Strangers};
 use millpond_runtime::{Rt, Shown};
 use std::collections::BTreeMap;
 
-/// PLAIN, as SASL calls it.
+/// SASL name of the PLAIN mechanism.
 pub(super) const PLAIN: &str = "PLAIN";
 
-/// How far a client has come with showing who it is.
+/// Authentication state of a connection.
 #[derive(Debug, Default)]
 pub(super) enum Login {
-    /// It has said nothing of it.
+    /// Authentication has not started.
     #[default]
     Nobody,
-    /// It has chosen how.
+    /// The client has chosen a mechanism.
     Chosen(Way),
-    /// It has been asked something.
+    /// A SCRAM challenge has been sent.
     Challenged(Box<Scram>),
-    /// It was refused.
+    /// Authentication failed.
     Refused,
-    /// It has shown it.
+    /// Authentication succeeded.
     Done,
 }
 
-/// How a client shows who it is.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// By its password.
+    /// PLAIN: the client sends its password.
     Plain,
-    /// By knowing it.
+    /// SCRAM: the client proves that it knows the password.
     Scram(Mechanism),
 }
 
 impl Way {
-    /// As SASL calls it.
+    /// Returns the SASL name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Plain => PLAIN,
@@ -48,19 +48,19 @@ impl Way {
         }
     }
 
-    /// What a client can choose from. A password is not said where others may read it.
+    /// Returns the mechanisms available on a connection. PLAIN requires TLS.
     pub(super) fn all<R: Rt>(conn: &Conn<R>) -> impl Iterator<Item = Self> + use<R> {
         let plain = (conn.shown.get() != Shown::Plain).then_some(Self::Plain);
         Mechanism::ALL.into_iter().map(Self::Scram).chain(plain)
     }
 }
 
-/// Why a message of a client gets no answer.
+/// Error of an authentication step.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// It has not chosen how, or is done with it.
+    /// No mechanism was chosen, or the exchange has already ended.
     OutOfTurn,
-    /// It is not who it says, or cannot be told to be.
+    /// The credentials are wrong or the message is malformed.
     Refused(Refused),
 }
 
@@ -70,7 +70,7 @@ impl From<Refused> for Failed {
     }
 }
 
-/// A client chooses how to show who it is. False, if not so.
+/// Selects the mechanism. Returns false if it is not available.
 pub(super) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
     let chosen = Way::all(conn).find(|way| way.name() == name);
     if let Some(way) = chosen
@@ -81,7 +81,7 @@ pub(super) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
     chosen.is_some()
 }
 
-/// A client says something of who it is: what it is told.
+/// Processes one authentication message and returns the server's response.
 pub(super) async fn say<R: Rt>(front: &Front<R>, conn: &Conn<R>, message: &[u8]) -> Result<Vec<u8>, Failed> {
     let step = match conn.login.replace(Login::Refused) {
         Login::Chosen(Way::Scram(mechanism)) => begin(front, mechanism, message),
@@ -107,11 +107,11 @@ pub(super) async fn say<R: Rt>(front: &Front<R>, conn: &Conn<R>, message: &[u8])
     }
 }
 
-/// What comes of one message.
+/// Result of one successful step.
 enum Step {
-    /// The client is asked something more.
+    /// The exchange continues with this challenge.
     Asked(Box<Scram>, Vec<u8>),
-    /// It is known, and told what shows it that we know it, too.
+    /// The user is authenticated; holds the user name and the server's final message.
     Known(String, Vec<u8>),
 }
 
@@ -122,13 +122,13 @@ fn begin<R: Rt>(front: &Front<R>, mechanism: Mechanism, message: &[u8]) -> Resul
     Ok(Step::Asked(Box::new(scram), said))
 }
 
-/// What is told to clients that say they are users that there are not.
+/// Returns the source of fake credentials for unknown users, with iteration counts taken from real ones.
 fn strangers<R: Rt>(front: &Front<R>, mechanism: Mechanism) -> Strangers {
     let catalog = front.core.catalog.borrow();
     front.core.config.strangers.among(catalog.users().filter_map(|(_, kept)| kept.get(&mechanism)).map(|credential| credential.iterations))
 }
 
-/// Checks a password (RFC 4616), which takes as long for somebody who is no user.
+/// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
 async fn plain<R: Rt>(front: &Front<R>, message: &[u8]) -> Result<String, Refused> {
     let text = std::str::from_utf8(message).map_err(|_| Refused::Malformed("it is not UTF-8"))?;
     let mut parts = text.split('\0');
@@ -144,17 +144,17 @@ async fn plain<R: Rt>(front: &Front<R>, message: &[u8]) -> Result<String, Refuse
     let (mechanism, credential, known) = kept(front, user);
     let password = password.to_owned();
     let check = move || security::check_password(&credential, mechanism, password.as_bytes());
-    // A job that panicked has not found it right.
+    // Treat a panic in the job as a wrong password.
     let right = front.core.rt.offload("check a password", check).await.unwrap_or(false);
     if right && known { Ok(user.to_owned()) } else { Err(Refused::Wrong) }
 }
 
-/// What is kept of a user, and whether there is such a user.
+/// Returns a user's mechanism and credential, or fake ones, and whether the user exists.
 fn kept<R: Rt>(front: &Front<R>, user: &str) -> (Mechanism, Credential, bool) {
     let catalog = front.core.catalog.borrow();
     let found = Mechanism::ALL.into_iter().find_map(|mechanism| Some((mechanism, catalog.credential(user, mechanism)?.clone(), true)));
     found.unwrap_or_else(|| {
-        // As a user has it, so that the time of a check tells nothing.
+        // Use the mechanism of a real user, so that timing does not reveal whether this one exists.
         let preferred = |kept: &BTreeMap<Mechanism, Credential>| Mechanism::ALL.into_iter().find(|mechanism| kept.contains_key(mechanism));
         let mechanisms: Vec<Mechanism> = catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
         let pick = front.core.config.strangers.number_of(&format!("mechanism {user}")) as usize % mechanisms.len().max(1);

@@ -1,4 +1,4 @@
-//! The front: connections of the native protocol and of Kafka's, on the same ports, their frames and their limits.
+//! The frontend: connections, framing and limits for the native and Kafka protocols, which share the same ports.
 //!
 //! A connection is two tasks and a queue between them:
 //!
@@ -6,17 +6,21 @@
 //!   socket -> reader: frames -> appends at once -> queue of answers, in order -> writer: waits, executes, sends many at once -> socket
 //! ```
 //!
-//! The reader parses all frames of a read and appends what is produced, without a task per request. The writer waits for what the
-//! front of the queue waits for (a sync, another core), carries out what has to wait its turn (fetches and everything that is no
-//! produce), and sends all answers that are ready with one gathered send.
+//! The reader parses all frames of a read and appends produced batches, without a task per request. The writer waits for the head of the queue (a sync, another core), executes deferred requests (everything except produce) and sends all ready responses in one vectored write.
 //!
-//! Bounds: connections per core; answers per connection and per core ([`conn`]); memory for arriving frames ([`intake`]), batches that
-//! hop, requests that are carried out and answers ([`crate::node::config`]); time for the first frame, for half a frame, and for a
-//! client that does not read, less of it while others wait for the memory that it holds ([`sweep`]).
+//! Limits apply to connections per core, queued responses ([`conn`]), receive memory ([`receive_buffer`]), and memory for forwarded batches, executing requests and responses ([`crate::node::config`]). The first frame, partial frames and stalled sends have deadlines, which are shorter under memory pressure ([`timeouts`]).
 //!
-//! In reading order: [`signal`] waking one task · [`conn`] what the two tasks share · [`lane`] and [`intake`] the receive buffer ·
-//! [`reader`] · [`dispatch`] what a frame asks for · [`requests`] carrying it out · [`login`] who a client is · [`rights`] what it may do · [`kafka`] both for Kafka's protocol · [`writer`] ·
-//! [`sweep`] deadlines.
+//! - [`signal`]: waking one task
+//! - [`conn`]: state shared by the two tasks
+//! - [`overflow`] and [`receive_buffer`]: receive memory
+//! - [`reader`]: the reader task
+//! - [`dispatch`]: dispatching native frames
+//! - [`requests`]: executing native requests
+//! - [`login`]: authentication
+//! - [`authorization`]: ACL checks
+//! - [`kafka`]: the Kafka protocol
+//! - [`writer`]: the writer task
+//! - [`timeouts`]: connection timeouts
 
 mod conn;
 mod dispatch;
@@ -52,41 +56,41 @@ use std::{
 };
 use writer::Writer;
 
-/// After a failed accept (no file handle left, say) the next one is tried this much later.
+/// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
-/// How often a stopping front looks whether all is answered.
+/// Poll interval while draining connections at shutdown.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
 
-/// Connections past the maximum while older ones are being closed for them.
+/// Connections allowed above the maximum while evicted ones are closing.
 const CLOSING_MAX: usize = 16;
 
-/// The longest frame of a client that has not shown who it is, where it must, in bytes.
+/// Maximum frame size before a required authentication, in bytes.
 const STRANGER_FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// The field of a frame that says how long the rest is.
+/// Size of a frame's length prefix.
 const LEN_BYTES: usize = 4;
 
-/// The front of one core.
+/// The frontend of one core.
 pub struct Front<R: Rt> {
     core: Rc<Core<R>>,
     conns: RefCell<BTreeMap<u64, Rc<Conn<R>>>>,
     next_conn: Cell<u64>,
-    /// Where all cores listen together, and each for itself, for metadata.
+    /// The shared port and the per-core ports, for metadata responses.
     port: u16,
     ports: Arc<[u16]>,
-    /// Most connections.
+    /// Maximum connections.
     connections_max: usize,
-    /// The longest frame that is taken, in bytes, its length not counted.
+    /// Maximum frame size, in bytes, excluding the length prefix.
     frame_bytes_max: usize,
-    /// Memory for frames that are arriving.
+    /// Memory for receive buffers.
     arriving: Pool,
-    /// Memory for frames past that, so that some frame always gets through.
+    /// Reserve for frames that do not fit in that pool, so that one can always complete.
     lane: Rc<Lane>,
-    /// Memory for long messages that wait for their turn.
+    /// Memory for large queued requests.
     long: Pool,
-    /// What clients of Kafka read in sessions.
+    /// Memory for Kafka fetch sessions.
     sessions: Pool,
-    /// Answers that are not sent.
+    /// Memory accounting for unsent responses.
     queued: Rc<Queued>,
 }
 
@@ -97,20 +101,21 @@ pub struct Bound<R: Rt> {
 }
 
 impl<R: Rt> Bound<R> {
-    /// Binds a core's sockets: the one it shares with all cores, and its own, which is what keeps two servers apart: both could share the first one, and clients would come
-    /// to either of them.
+    /// Binds a core's shared and dedicated sockets.
+    ///
+    /// The dedicated socket is exclusive, which detects a second server: both could bind the shared port and would split the clients.
     pub async fn bind(rt: &R, all: SocketAddr, own: SocketAddr) -> Result<Self, IoError> {
         Ok(Self { all: rt.listen(all).await?, own: rt.listen_alone(own).await? })
     }
 
-    /// The shared port and the own one.
+    /// Returns the shared port and the dedicated port.
     pub fn ports(&self) -> (u16, u16) {
         (self.all.local().port(), self.own.local().port())
     }
 }
 
 impl<R: Rt> Front<R> {
-    /// Serves on the sockets of a core. `ports` are the cores' own.
+    /// Starts serving on a core's sockets. `ports` lists the dedicated ports of all cores.
     pub fn serve(core: &Rc<Core<R>>, bound: Bound<R>, ports: Arc<[u16]>) -> Rc<Self> {
         let plan = &core.plan;
         let front = Rc::new(Self {
@@ -178,7 +183,7 @@ impl<R: Rt> Front<R> {
             counters.connections_accepted += 1;
         }
         let (front, shared) = (Rc::clone(self), Rc::clone(&conn));
-        // Boxed, since a task is moved a few times on its way, and each place keeps room for all of it.
+        // Boxed, because the future is moved several times and each location reserves its full size.
         let reading = Box::pin(async move {
             match front.open(&shared, socket).await {
                 Some(socket) => {
@@ -186,7 +191,7 @@ impl<R: Rt> Front<R> {
                     front.write(Rc::clone(&shared), Writer::new(write));
                     reader::run(&front, &shared, read).await;
                 }
-                // There is nobody to write to.
+                // No writer task was started; count it as ended.
                 None => front.left(&shared),
             }
             front.left(&shared);
@@ -194,8 +199,7 @@ impl<R: Rt> Front<R> {
         self.core.rt.spawn("read", Share::Serve, reading);
     }
 
-    /// Closes the connection that has been open longest of those that sent no valid request yet, or did not authenticate where they must: they must not lock out others.
-    /// False if there is none, or if many are being closed already.
+    /// Evicts the oldest connection that has sent no valid request or has not completed a required authentication, so that such connections cannot lock out others. Returns false if there is none or too many are already closing.
     fn close_oldest_unauthenticated(&self) -> bool {
         let conns = self.conns.borrow();
         if conns.len() >= self.connections_max + CLOSING_MAX {
@@ -209,7 +213,7 @@ impl<R: Rt> Front<R> {
         oldest.is_some()
     }
 
-    /// Agrees with the client on what comes before its first byte. Nothing if that fails, takes too long, or the node stops.
+    /// Performs the TLS handshake, if configured. Returns `None` on failure, timeout or shutdown.
     async fn open(&self, conn: &Conn<R>, socket: R::Conn) -> Option<R::Conn> {
         let opened = async { Some(socket.open().await) };
         let ended = async {
@@ -238,7 +242,7 @@ impl<R: Rt> Front<R> {
         }
     }
 
-    /// Starts the task that goes on with writing, in the share where it belongs.
+    /// Spawns the writer task in the writer's current scheduling class.
     fn write(self: &Rc<Self>, conn: Rc<Conn<R>>, writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>) {
         let (front, share) = (Rc::clone(self), writer.share());
         let writing = Box::pin(async move {
@@ -250,17 +254,17 @@ impl<R: Rt> Front<R> {
         self.core.rt.spawn("write", share, writing);
     }
 
-    /// Whether a client has still to show who it is before it is answered.
+    /// Whether the client must still authenticate before it is served.
     fn is_stranger(&self, conn: &Conn<R>) -> bool {
         self.core.config.authenticate && !conn.is_known()
     }
 
-    /// The longest frame that is taken from this client, in bytes, its length not counted.
+    /// Maximum frame size for this client, in bytes, excluding the length prefix.
     fn frame_bytes_max_of(&self, conn: &Conn<R>) -> usize {
         if self.is_stranger(conn) { STRANGER_FRAME_BYTES_MAX.min(self.frame_bytes_max) } else { self.frame_bytes_max }
     }
 
-    /// Counts bytes against the quota of whoever is connected: for how many ms nothing is read from it, which it is told.
+    /// Charges bytes to the client's quota and pauses reading if it is exceeded. Returns the throttle time in ms.
     fn charge(&self, conn: &Conn<R>, now: Nanos, direction: Direction, bytes: u64) -> u32 {
         let principal = conn.principal.borrow();
         let whose = (principal.strip_prefix("User:").unwrap_or(&principal), &**conn.client_id.borrow());
@@ -270,7 +274,7 @@ impl<R: Rt> Front<R> {
         throttle_ms
     }
 
-    /// One of a connection's two tasks has ended.
+    /// Records the end of one of a connection's two tasks and removes the connection after both.
     fn left(&self, conn: &Conn<R>) {
         if conn.one_task_ended() {
             self.conns.borrow_mut().remove(&conn.id);
@@ -278,7 +282,7 @@ impl<R: Rt> Front<R> {
         }
     }
 
-    /// What connections and their requests hold of the core's memory, in bytes; nothing once they are gone.
+    /// Memory held by connections and their requests, in bytes; zero once all are closed.
     #[must_use]
     pub fn held(&self) -> u64 {
         let here = self.arriving.used() + self.long.used() + self.lane.used() + self.queued.used() + self.sessions.used();
@@ -291,7 +295,7 @@ impl<R: Rt> Front<R> {
         self.conns.borrow().len()
     }
 
-    /// Lets requests that were taken be answered, for at most `wait`. True if all were.
+    /// Waits up to `wait` for accepted requests to complete. Returns true if all did.
     pub async fn drain(&self, wait: Duration) -> bool {
         self.conns.borrow().values().for_each(|conn| conn.poke.set());
         let until = self.core.rt.mono() + wait.as_nanos() as u64;

@@ -20,29 +20,28 @@ use millpond_wire::{
 };
 use std::{rc::Rc, time::Duration};
 
-/// After the last answer, what the client still sends is read and thrown away for at most this time: a socket that is closed with
-/// unread bytes is reset, and the reset can overtake the answer.
+/// Maximum time to discard input after the last response. Closing a socket with unread bytes sends a reset, which can overtake the response.
 const LINGER: Duration = Duration::from_secs(1);
 /// Bytes thrown away at a time.
 const LINGER_BYTES: usize = 16 * 1024;
 
 /// How reading ended.
 enum End {
-    /// The client sends no more.
+    /// The client closed its side.
     Over,
     /// The connection broke, or was killed.
     Broken,
-    /// We read no more, and say why.
+    /// Stop reading and send a final error response.
     Refused(Box<Answer0>),
-    /// We read no more; what was answered is still sent.
+    /// Stop reading; queued responses are still sent.
     Ended,
     /// The node stops.
     Stopping,
-    /// It is another node, which sends replicas' messages: these bytes are its first.
+    /// The connection is a Raft link from a peer; holds the bytes received so far.
     Peer(BytesMut),
 }
 
-/// The last answer: its kind and its frame.
+/// The final response: its kind and frame.
 type Answer0 = (Kind, bytes::Bytes);
 
 /// Reads until the client or the node ends it.
@@ -97,7 +96,7 @@ async fn read<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, socket: &mut impl
         conn.roomy.set(intake.is_roomy());
         conn.charged.set(intake.is_charged());
         if let (began @ 1.., len) = conn.partial.get() {
-            // In which we did not read.
+            // Time spent not reading does not count against the frame's deadline.
             conn.partial.set((began + (core.rt.mono() - now), len));
         }
         conn.receiving.set(core.rt.mono().max(1));
@@ -125,7 +124,7 @@ async fn read<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, socket: &mut impl
     }
 }
 
-/// Makes room for the next read, which may wait for others to give back memory: until then, or until the connection is dead.
+/// Reserves buffer capacity for the next read, waiting until memory is available or the connection is dead.
 async fn make_room<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &mut Intake) {
     loop {
         let made = async {
@@ -142,7 +141,7 @@ async fn make_room<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &mut
     }
 }
 
-/// Dispatches all frames that are whole.
+/// Dispatches all complete frames.
 async fn take_frames<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &mut Intake) -> Result<(), End> {
     let now = front.core.rt.mono();
     let mut took = false;
@@ -212,8 +211,9 @@ async fn take_frames<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &m
     }
 }
 
-/// Which protocol the first bytes of a connection are of. What comes first in ours is a Hello, whose kind is 1, little-endian; in Kafka's it is a request of less than 16 MiB, big-endian,
-/// whose API has a number below 256, big-endian, where ours has the kind. All else is answered in our own.
+/// Detects the protocol from a connection's first bytes.
+///
+/// A native connection starts with a Hello, whose kind is 1, little-endian. A Kafka request has a big-endian length below 16 MiB and, in place of the kind, a big-endian API key below 256. Anything else is treated as native.
 fn speaks(buf: &BytesMut) -> Option<Speaks> {
     let [len @ .., high, low] = *buf.first_chunk::<{ LEN_BYTES + 2 }>()?;
     let len = u32::from_be_bytes(len);
@@ -221,7 +221,7 @@ fn speaks(buf: &BytesMut) -> Option<Speaks> {
     Some(if is_kafka { Speaks::Kafka } else { Speaks::Native })
 }
 
-/// Hears what replicas on another node say, for as long as it says something.
+/// Receives Raft messages from a peer until the link closes.
 async fn hear_peer<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, socket: &mut impl ConnRead, buf: BytesMut) {
     let core = &front.core;
     conn.greeted.set(true);
@@ -251,13 +251,13 @@ async fn hear_peer<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, socket: &mut
         Ok(()) => conn.kill(),
         Err(error) => {
             tracing::debug!(peer = %conn.peer, %error, "a connection of another node ended");
-            // It is to hear why, if that was said.
+            // Linger so that the peer receives the error, if one was sent.
             if matches!(error, LinkError::Wire(_)) { conn.lingering.set(true) } else { conn.kill() }
         }
     }
 }
 
-/// See [`LINGER`].
+/// Discards input until the client closes or [`LINGER`] expires.
 async fn linger<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnRead) {
     let rt = &front.core.rt;
     let mut thrown = BytesMut::with_capacity(LINGER_BYTES);
@@ -271,6 +271,6 @@ async fn linger<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnR
             }
         }
     };
-    // Running out of time is how it mostly ends.
+    // Timing out is the usual outcome.
     let _ = millpond_runtime::rt::timeout(rt, LINGER, throw).await;
 }

@@ -1,7 +1,6 @@
-//! Requests that wait for their turn: fetches, look-ups, changes of the catalog, consumer groups.
+//! Deferred native requests: fetches, lookups, catalog changes and consumer groups.
 //!
-//! Before a request is decoded it takes memory by its weight ([`weigh`]): for what it decodes to, what is computed for it, and its
-//! answer. What of that the answer needs it keeps until it is sent.
+//! Before it is decoded, a request acquires memory ([`estimate_memory`]) for its decoded form, its execution and its response. The response's part is held until it is sent.
 
 use super::{
     Front,
@@ -39,24 +38,24 @@ use std::{
     time::Duration,
 };
 
-/// Most topics that are asked for by name at a time.
+/// Maximum topic names per metadata request.
 const NAMES_MAX: usize = 10_000;
 
-/// How long one looks elsewhere for a topic that is not known here.
+/// Maximum wait for a metadata catch-up when a topic is unknown locally.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
-/// Writes a message with the request's number.
+/// Encodes a message with a correlation id.
 type Encode = Box<dyn FnOnce(&mut BytesMut, u64)>;
 
-/// An answer.
+/// The response to a deferred request.
 pub(super) enum Reply {
-    /// A message, which knows how to be encoded with the request's number.
+    /// A message to be encoded with the request's correlation id.
     Message(Encode),
-    /// A fetch's, with its batches.
+    /// A fetch response with its batches.
     Fetched(Box<Fetched>),
-    /// What another node has answered.
+    /// A peer's response to a forwarded request.
     Passed(Frame),
-    /// It failed.
+    /// An error response.
     Failure(Failure),
 }
 
@@ -69,7 +68,7 @@ fn reply<M: Message + 'static>(kind: Kind, outcome: Result<M, Failure>) -> Reply
     }
 }
 
-/// What it decodes to. Its own memory is given back: what it has become is a part of the request's weight.
+/// Decodes a message and releases its permit; the request's own permit covers the decoded form.
 fn decode<M: Message + Default>(kind: Kind, (meta, held): Undecoded) -> Result<M, Failure> {
     let bad = |e| Failure::new(Code::BadRequest, format!("the message of a {kind:?} frame does not parse: {e}"), "update the client");
     let message = M::decode(meta).map_err(bad);
@@ -77,25 +76,25 @@ fn decode<M: Message + Default>(kind: Kind, (meta, held): Undecoded) -> Result<M
     message
 }
 
-/// What every request takes, in bytes.
+/// Base memory of every request, in bytes.
 pub(super) const REQUEST_BYTES: usize = 2 * 1024;
-/// What each byte of a message becomes at the most, when it is decoded and while it travels.
+/// Maximum memory per encoded byte while a message is decoded and passed between cores.
 pub(super) const DECODED: usize = 8;
-/// A topic in an answer with its settings, and one of its partitions, in bytes: as a message and as its bytes.
+/// Estimated response memory per topic with its settings, and per partition: decoded plus encoded, in bytes.
 const TOPIC_BYTES: usize = 4 * 1024;
 const PARTITION_INFO_BYTES: usize = 128;
-/// A group in a list, and a position of a group, in bytes, the same way.
+/// Estimated response memory per listed group and per committed offset, in bytes.
 pub(super) const GROUP_BYTES: usize = 512;
 pub(super) const POSITION_BYTES: usize = 384;
 
-/// About how much memory a request takes until its answer is made, in bytes.
+/// Estimates the memory needed to execute a request and build its response, in bytes.
 pub(super) fn weigh<R: Rt>(front: Here<'_, R>, kind: Kind, meta: &[u8]) -> usize {
     let core = &front.core;
     let parts = parts(meta);
     let catalog = core.catalog.borrow();
     let more = match kind {
         Kind::Metadata => {
-            // Whatever is asked for by name, it is not more than everything, and the names themselves.
+            // A request by name costs at most all partitions plus one entry per name.
             let (topics, partitions) = match Metadata::decode(meta) {
                 Ok(asked) if !asked.topics.is_empty() => {
                     let known = asked.topics.iter().filter_map(|name| catalog.topic(name));
@@ -120,7 +119,7 @@ pub(super) fn weigh<R: Rt>(front: Here<'_, R>, kind: Kind, meta: &[u8]) -> usize
 /// A message that is still to be decoded, and its memory if it is long.
 type Undecoded = (Bytes, Option<Held>);
 
-/// Carries out a request, or passes it on to the node that can.
+/// Executes a request, or forwards it to the node that can.
 pub(super) async fn carry_out<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, kind: Kind, meta: Undecoded, working: &mut Working) -> Reply {
     let bytes = meta.0.clone();
     let failure = match try_carry_out(front, conn, kind, meta, working).await {
@@ -137,7 +136,7 @@ pub(super) async fn carry_out<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, kind: K
     }
 }
 
-/// What another node has answered, without what this client may not see: that node was asked by this one.
+/// Removes what this client may not see from a forwarded response; the peer served it with node privileges.
 fn seen<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, kind: Kind, frame: Frame) -> Reply {
     if kind != Kind::FetchOffsets || !front.core.config.security.authorize || frame.flags != Flags::REPLY {
         return Reply::Passed(frame);
@@ -151,7 +150,7 @@ fn seen<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, kind: Kind, frame: Frame) -> 
     }
 }
 
-/// [`Front::check_share`] for our own protocol.
+/// Runs [`Frontend::check_share`] and maps its error for the native protocol.
 async fn check_share<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, group: &str) -> Result<(), Failure> {
     let advice = "delete groups that are not used: `millpond group delete`";
     front.check_share(conn, group).await?.map_err(|refused| Failure::new(Code::Overloaded, refused.to_string(), advice))
@@ -209,7 +208,7 @@ async fn try_carry_out<R: Rt>(
         Kind::GroupHeartbeat => {
             let beat: GroupHeartbeat = decode(kind, meta)?;
             if let Some(hidden) = front.denied(conn, Operation::Describe, beat.topics.iter().map(String::as_str)).into_iter().next() {
-                // Whether it exists or not.
+                // Return the same error whether or not the topic exists.
                 return Err(rights::hidden(&hidden));
             }
             check_share(front, conn, &beat.group).await?;
@@ -244,14 +243,14 @@ async fn try_carry_out<R: Rt>(
     })
 }
 
-/// Most bytes of a fetch's answer: what the client takes quickly, and no more than the least while others wait for memory.
+/// Returns the fetch size limit: the connection's adaptive limit, or the minimum under memory pressure.
 fn fetch_bytes<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> usize {
     let core = &front.core;
     let wanted = if core.leaving.is_pressed() { FETCH_BYTES_FIRST } else { conn.fetch_bytes() };
     wanted.min(core.plan.fetch_bytes_max())
 }
 
-/// Fetches, as much as the client takes quickly, and charges its quota.
+/// Executes a fetch within the connection's size limit and charges the client's quota.
 pub(super) async fn fetched<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, request: &Fetch, working: &mut Working) -> Fetched {
     let core = &front.core;
     let mut fetched = core.fetch(request, fetch_bytes(front, conn), working).await;
@@ -285,7 +284,7 @@ fn done(changed: Result<Changed, Failure>) -> Result<Done, Failure> {
     changed.map(|_| Done {})
 }
 
-/// What a node says of replicas.
+/// Applies a peer's report of moved and broken replicas.
 async fn moved<R: Rt>(front: Here<'_, R>, said: Moved) -> Result<Done, Failure> {
     let replica = |r: &ReplicaInfo| Replica { id: r.id, node: r.node_id };
     let groups = said.groups.iter().map(|g| (GroupId(g.group), g.replicas.iter().map(replica).collect()));
@@ -305,7 +304,7 @@ fn alter_node(request: AlterNode) -> Result<Change, Failure> {
     })
 }
 
-/// Another node may know more of the catalog. If it cannot be asked in time, what is known here is told.
+/// Tries to catch up on metadata. On failure or timeout the caller uses the local catalog.
 pub(super) async fn look_elsewhere<R: Rt>(front: Here<'_, R>) {
     if front.core.is_member() {
         let _ = timeout(&front.core.rt, LOOK_MAX, front.core.catch_up()).await;
@@ -319,7 +318,7 @@ async fn metadata<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, request: &Metadata)
     }
     let core = &front.core;
     let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);
-    // Not for hidden topics: the time of an answer would tell whether they exist.
+    // Skip unauthorized topics: the response time would reveal whether they exist.
     let strange = request.topics.iter().any(|name| may(name) && core.catalog.borrow().topic(name).is_none());
     if strange {
         look_elsewhere(front).await;
@@ -356,7 +355,7 @@ fn missing(name: &str) -> TopicInfo {
     TopicInfo { name, failure: Some(failure), ..TopicInfo::default() }
 }
 
-/// Where the endpoints of a node begin in the list, and how many there are.
+/// Index of each node's first endpoint and its number of endpoints.
 type First = BTreeMap<u64, (u32, u32)>;
 
 /// Every core of every node that is known.
@@ -383,7 +382,7 @@ fn topic_info<R: Rt>(front: &Front<R>, topic: &Topic, first: &First, rack: &str)
         at + u32::from(p.home.0) % cores.max(1)
     };
     let is_near = |node: u64| !rack.is_empty() && catalog.node(node).is_some_and(|node| node.rack == rack);
-    // A client that stands beside the leader reads there; others are spread over the replicas that stand beside them.
+    // A client in the leader's rack reads from the leader; others are spread over the replicas in their rack.
     let near = |p: &crate::catalog::Partition, leader: u64| {
         let beside: Vec<u64> = p.nodes().into_iter().filter(|node| is_near(*node)).collect();
         let node = beside.get(p.group.0 as usize % beside.len().max(1)).filter(|_| !is_near(leader))?;

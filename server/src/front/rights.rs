@@ -1,7 +1,6 @@
-//! Who may do what, where the node heeds it (`--authorize`): one question, asked by every handler before it does or tells anything.
+//! ACL checks (`--authorize`), which every handler makes before it acts or reveals anything.
 //!
-//! What an API of Kafka needs is in [`super::kafka::rights`]; what a request of our own needs is [`check`] here. A node that asks for another one's client
-//! has asked the same beforehand, so what nodes ask of each other is not looked at again.
+//! Kafka handlers make their own checks; [`check`] covers native requests. Requests between nodes are not checked, because a node authorizes a client's request before forwarding it.
 
 use super::{Front, conn::Conn};
 use crate::{
@@ -19,23 +18,23 @@ use prost::Message;
 use std::collections::BTreeSet;
 
 impl<R: Rt> Front<R> {
-    /// Whether whoever is connected may do something to a resource.
+    /// Whether the client may perform an operation on a resource.
     pub(super) fn may(&self, conn: &Conn<R>, operation: Operation, resource: ResourceType, name: &str) -> bool {
         (resource != ResourceType::Topic || !is_secret(conn, operation, name))
             && self.decide(conn, |principal, host| self.core.catalog.borrow().acls().allows(principal, host, operation, resource, name))
     }
 
-    /// The same for the cluster.
+    /// Whether the client may perform an operation on the cluster.
     pub(super) fn may_cluster(&self, conn: &Conn<R>, operation: Operation) -> bool {
         self.may(conn, operation, ResourceType::Cluster, CLUSTER)
     }
 
-    /// Whether there may be a resource of this type that it may be done to.
+    /// Whether the client may perform an operation on at least one resource of this type.
     pub(super) fn may_some(&self, conn: &Conn<R>, operation: Operation, resource: ResourceType) -> bool {
         self.decide(conn, |principal, host| self.core.catalog.borrow().acls().allows_some(principal, host, operation, resource))
     }
 
-    /// Whether it may have an id to write with: it may write to some topic (KIP-679).
+    /// Whether the client may obtain a producer id, for which write access to any topic suffices (KIP-679).
     pub(super) fn may_write_somewhere(&self, conn: &Conn<R>) -> bool {
         self.may_cluster(conn, Operation::IdempotentWrite) || self.may_some(conn, Operation::Write, ResourceType::Topic)
     }
@@ -47,7 +46,7 @@ impl<R: Rt> Front<R> {
         allowed.fold(0, |bits, operation| bits | 1 << operation.number())
     }
 
-    /// Whether it may make this topic.
+    /// Whether the client may create this topic.
     pub(super) fn may_create(&self, conn: &Conn<R>, topic: &str) -> bool {
         self.may_cluster(conn, Operation::Create) || self.may(conn, Operation::Create, ResourceType::Topic, topic)
     }
@@ -62,8 +61,7 @@ impl<R: Rt> Front<R> {
         security.super_users.iter().any(|user| **user == **principal) || allows(&principal, &host())
     }
 
-    /// Refuses a client that is about to use a group if that would create it, and the groups of its user take too much room. The coordinator
-    /// is asked once for each group that the connection uses.
+    /// Rejects a request that would create a group when the user's groups exceed their memory share. The connection caches the last group that passed.
     pub(super) async fn check_share(&self, conn: &Conn<R>, group: &str) -> Result<Result<(), Refused>, Failure> {
         if conn.checked_group.borrow().as_deref() == Some(group) {
             return Ok(Ok(()));
@@ -76,7 +74,7 @@ impl<R: Rt> Front<R> {
         Ok(checked)
     }
 
-    /// Those of some topics to which it may not be done; looked up once each.
+    /// Returns the topics on which the operation is denied, checking each once.
     pub(super) fn denied<'a>(&self, conn: &Conn<R>, operation: Operation, topics: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
         if !self.core.config.security.authorize {
             return topics.filter(|topic| is_secret(conn, operation, topic)).map(ToOwned::to_owned).collect();
@@ -85,7 +83,7 @@ impl<R: Rt> Front<R> {
         topics.into_iter().filter(|topic| !self.may(conn, operation, ResourceType::Topic, topic)).map(ToOwned::to_owned).collect()
     }
 
-    /// Takes out of a request what may not be done, and gives it.
+    /// Removes the unauthorized items from `items` and returns them.
     pub(super) fn withhold<T>(
         &self,
         conn: &Conn<R>,
@@ -102,7 +100,7 @@ impl<R: Rt> Front<R> {
     }
 }
 
-/// Whether it is one of the nodes that speaks, or somebody with the certificate of one.
+/// Whether the peer is a node or has a node certificate.
 fn is_node<R: Rt>(conn: &Conn<R>) -> bool {
     conn.from_node.get() != 0 || conn.shown.get() == Shown::Node
 }
@@ -112,7 +110,7 @@ fn is_secret<R: Rt>(conn: &Conn<R>, operation: Operation, topic: &str) -> bool {
     operation == Operation::Read && topic == META && !is_node(conn)
 }
 
-/// Refuses a fetch of our own protocol that names the catalog, whether or not the node heeds ACLs.
+/// Rejects a native fetch of the catalog topic, even if ACLs are not enforced.
 pub(super) fn check_fetch<R: Rt>(conn: &Conn<R>, request: &Fetch) -> Result<(), Failure> {
     let is_secret = request.partitions.iter().any(|partition| is_secret(conn, Operation::Read, &partition.topic));
     if is_secret { Err(forbidden(Operation::Read, ResourceType::Topic, META)) } else { Ok(()) }
@@ -124,8 +122,7 @@ fn forbidden(operation: Operation, resource: ResourceType, name: &str) -> Failur
     Failure::new(Code::Forbidden, message, "have an ACL added that lets it (kafka-acls.sh), or ask as another user")
 }
 
-/// Whether a request of our own protocol may be carried out, as a whole. What has many answers, as lists do, leaves out what may not be seen. The compiler sees to it that
-/// whoever adds a kind says what it needs.
+/// Authorizes a native request as a whole. Listings filter their results instead. The match is exhaustive, so every new kind must state its permissions.
 pub(super) fn check<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: Kind, meta: &Bytes) -> Result<(), Failure> {
     use Operation::{Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read};
     use ResourceType::{Cluster, Group, Topic};
@@ -137,7 +134,7 @@ pub(super) fn check<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: Kind, meta: &
     };
     let cluster = |operation| needs(operation, Cluster, CLUSTER);
     match kind {
-        // The first two leave out what may not be seen, or say so. Batches come by another way: `check_produce`.
+        // The first two filter or flag unauthorized entries. Produce is checked by `check_produce`.
         Kind::Metadata | Kind::ListGroups | Kind::Hello | Kind::Login | Kind::Ping | Kind::Unknown | Kind::Produce => Ok(()),
         Kind::CreateTopic => {
             let CreateTopic { name, .. } = read(meta)?;
@@ -197,7 +194,7 @@ pub(super) fn check<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: Kind, meta: &
     }
 }
 
-/// Each of them once.
+/// Checks each distinct topic once.
 fn each<'a>(topics: impl Iterator<Item = &'a str>, needs: impl Fn(&str) -> Result<(), Failure>) -> Result<(), Failure> {
     topics.collect::<BTreeSet<_>>().into_iter().try_for_each(needs)
 }
@@ -213,7 +210,7 @@ pub(super) fn check_produce<'a, R: Rt>(front: &Front<R>, conn: &Conn<R>, topics:
     denied.first().map_or(Ok(()), |topic| Err(forbidden(Operation::Write, ResourceType::Topic, topic)))
 }
 
-/// What is told of a topic that may not be seen.
+/// Builds the failure for a topic that the client may not describe.
 pub(super) fn hidden(topic: &str) -> Failure {
     forbidden(Operation::Describe, ResourceType::Topic, topic)
 }

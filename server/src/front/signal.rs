@@ -1,4 +1,4 @@
-//! Waking one task of this core: cheaper than a `Notify`, since nobody else can touch it.
+//! Wakes one task on the same core; cheaper than `Notify` because it is single-threaded.
 
 use std::{
     cell::{Cell, RefCell},
@@ -6,7 +6,7 @@ use std::{
     task::{Poll, Waker},
 };
 
-/// Remembers that it was set until somebody has waited for it. One task waits at a time: the last one that did is woken.
+/// A flag that stays set until a wait consumes it. Only the most recent waiter is woken.
 #[derive(Debug, Default)]
 pub(super) struct Signal {
     set: Cell<bool>,
@@ -14,7 +14,7 @@ pub(super) struct Signal {
 }
 
 impl Signal {
-    /// Wakes whoever waits, now or next.
+    /// Wakes the current or next waiter.
     pub(super) fn set(&self) {
         self.set.set(true);
         let waiting = self.waiting.borrow_mut().take();

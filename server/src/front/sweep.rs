@@ -1,36 +1,33 @@
-//! Deadlines of connections, looked at once a second for all of a core: no timer per connection or request.
+//! Connection timeouts, checked once a second for a whole core instead of with per-connection timers.
 //!
-//! While somebody waits for memory, it is looked for more often, and those who hold some and do nothing with it have less time: half a
-//! frame must go on, an answer must be taken, and a large buffer with nothing in it is given back, within [`PRESSED_WITHIN`]. Nothing that was acknowledged is lost by that, and
-//! a client tries again.
+//! Under memory pressure, checks are more frequent and deadlines shrink to [`PRESSURE_TIMEOUT`]: a partial frame must progress, a response must be read, and a large empty buffer is released. Closing a connection loses no acknowledged data, and the client retries.
 
 use super::{Front, conn::Conn};
 use millpond_runtime::{Nanos, Rt, Share, rt::to_next};
 use std::{rc::Rc, time::Duration};
 
-/// How often.
+/// Interval between checks.
 const EVERY: Duration = Duration::from_secs(1);
 /// The first frame must come within this time.
 pub(super) const HELLO_WITHIN: Duration = Duration::from_secs(10);
-/// A frame that has begun goes on within this time.
+/// Maximum stall in the middle of a frame.
 pub(super) const FRAME_WITHIN: Duration = Duration::from_secs(30);
-/// A frame that has begun ends within [`FRAME_WITHIN`] and one second for so many of its bytes.
+/// Minimum receive rate: a frame must complete within [`FRAME_WITHIN`] plus its size at this rate.
 const FRAME_BYTES_PER_SECOND: u64 = 64 * 1024;
-/// A client that is sent to takes some of it within this time.
+/// Maximum stall while sending to a client.
 pub(super) const SEND_WITHIN: Duration = Duration::from_secs(30);
-/// The same while others wait for the memory that the connection holds.
+/// Maximum stall under memory pressure.
 const PRESSED_WITHIN: Duration = Duration::from_secs(1);
-/// The same for a frame in all, beside a second for so many of its bytes.
+/// Minimum receive rate of a frame under memory pressure.
 const PRESSED_BYTES_PER_SECOND: u64 = 1024 * 1024;
-/// A connection that holds memory for frames, and reads no more since its own requests wait, goes on within this time if others
-/// wait for that memory.
+/// Under memory pressure, how long a connection may hold receive memory while it is blocked on its own queued requests.
 const PRESSED_BLOCKED_WITHIN: Duration = Duration::from_secs(2);
-/// How often is looked then.
+/// Interval between checks under memory pressure.
 const PRESSED_EVERY: Duration = Duration::from_millis(250);
-/// A connection that is silent for this time gives back its buffer.
+/// Idle time after which a connection releases its buffer.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
-/// Looks after the connections of a core, for as long as it lives.
+/// Spawns the timeout task, which runs until the frontend is dropped.
 pub(super) fn start<R: Rt>(front: &Rc<Front<R>>) {
     let here = Rc::downgrade(front);
     let rt = front.core.rt.clone();
@@ -45,12 +42,12 @@ pub(super) fn start<R: Rt>(front: &Rc<Front<R>>) {
     });
 }
 
-/// What somebody waits for.
+/// The memory pools that have waiters.
 #[derive(Clone, Copy)]
 struct Pressed {
-    /// Memory for frames that arrive.
+    /// Memory for receive buffers.
     arriving: bool,
-    /// Memory for requests and their answers.
+    /// Memory for requests and responses.
     leaving: bool,
 }
 
@@ -83,12 +80,12 @@ fn sweep<R: Rt>(front: &Front<R>, now: Nanos, pressed: Pressed) {
     }
 }
 
-/// How long something has been so; nothing if it is not.
+/// Returns the time since `from`, or zero if it is unset.
 fn since(from: Nanos, now: Nanos) -> Duration {
     if from == 0 { Duration::ZERO } else { Duration::from_nanos(now.saturating_sub(from)) }
 }
 
-/// Why a connection must be closed.
+/// Returns the reason to close a connection that has timed out.
 fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, is_stranger: bool) -> Option<&'static str> {
     let (began, len) = conn.partial.get();
     let receiving = since(conn.receiving.get(), now);
@@ -100,7 +97,7 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, is_stranger: bool) -> Option<&'sta
             return Some("it did not show who it is");
         }
     }
-    // Time in which we did not read, for want of room, is not the client's.
+    // Time in which the server did not read, for lack of capacity, does not count against the client.
     if began != 0 && receiving > FRAME_WITHIN {
         return Some("half a frame came, and then nothing");
     }
@@ -114,7 +111,7 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, is_stranger: bool) -> Option<&'sta
     None
 }
 
-/// Why a connection must be closed for others to be served.
+/// Returns the reason to close a connection under memory pressure.
 fn in_the_way<R: Rt>(conn: &Conn<R>, now: Nanos, pressed: Pressed) -> Option<&'static str> {
     if pressed.arriving && conn.charged.get() {
         let (began, len) = conn.partial.get();

@@ -1,10 +1,8 @@
-//! The writing half of a connection: answers in the order of the requests, as many in one send as are ready.
+//! The writing half of a connection: sends responses in request order, batching those that are ready.
 //!
-//! A connection that ends is told so wherever its writer waits, but for requests that change something: those are carried out to
-//! their end, so that they never run without anybody who counts their memory.
+//! Closing the connection interrupts any wait of the writer, except for requests that change state. Those run to completion so that their memory stays accounted for.
 //!
-//! What a replay is sent is sent in the background's share of the core: the task that writes hands over to another one there, and that one
-//! back again when something else is to be answered.
+//! Replay responses are sent in the background scheduling class. The writer moves to a new task in that class, and back for other responses.
 
 use super::{
     Front,
@@ -21,37 +19,36 @@ use millpond_wire::{
 };
 use std::{future::Future, rc::Rc, time::Duration};
 
-/// Small answers are gathered up to so many bytes.
+/// Maximum size of a batch of small responses, in bytes.
 const GATHER_BYTES: usize = 64 * 1024;
-/// Bytes sent in one call at most: a client that takes this much within the deadline is not stalled. Less is sent at a time to one
-/// that takes little.
+/// Maximum bytes per send call. A client that reads one chunk within the deadline is not stalled; slow clients get smaller chunks.
 const CHUNK_BYTES: usize = 256 * 1024;
 const CHUNK_BYTES_MIN: usize = 16 * 1024;
-/// After a fetch that could not wait for want of memory the next request waits so long.
+/// Delay before the next request after a fetch returned early for lack of memory.
 const REST: Duration = Duration::from_millis(250);
 /// An idle connection keeps no larger buffer than this, in bytes.
 const KEPT_BYTES: usize = 1024;
 
-/// Nor a longer list of what was answered.
+/// Maximum capacity retained for the list of completed requests.
 const ANSWERED_KEPT: usize = 16;
 
-/// What is about to be sent.
+/// Responses collected for the next send.
 #[derive(Default)]
 struct Outbox {
-    /// Small answers, one behind the other, after all pieces.
+    /// Concatenated small responses, sent after `pieces`.
     small: BytesMut,
     pieces: Vec<Bytes>,
-    /// Requests that are answered by it.
+    /// Kind and start time of the requests that this send completes.
     answered: Vec<(RequestKind, Nanos)>,
-    /// An answer that came early for want of memory is among it.
+    /// Whether it includes a fetch that returned early for lack of memory.
     hurried: bool,
-    /// The answer of a replay is among it.
+    /// Whether it includes a replay response.
     replay: bool,
     /// Memory of the pieces.
     memory: Vec<Held>,
 }
 
-/// Where writing stands, between two tasks that do it.
+/// Writer state, passed to a new task when the scheduling class changes.
 pub(super) struct Writer<W> {
     socket: W,
     out: Outbox,
@@ -59,25 +56,25 @@ pub(super) struct Writer<W> {
 }
 
 impl<W> Writer<W> {
-    /// Nothing has been written, and the first task serves.
+    /// Creates a writer in the foreground scheduling class.
     pub(super) fn new(socket: W) -> Self {
         Self { socket, out: Outbox::default(), share: Share::Serve }
     }
 
-    /// The share in which it goes on.
+    /// The scheduling class to run in.
     pub(super) fn share(&self) -> Share {
         self.share
     }
 }
 
-/// Writes until the last answer is sent, or until it must go on in another share: then it returns what to go on with.
+/// Writes until the last response is sent. Returns the writer if it must continue in another scheduling class.
 pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut writer: Writer<W>) -> Option<Writer<W>> {
     match write(front, conn, &mut writer).await {
         Ok(Done::HandOver) => return Some(writer),
         Ok(Done::AllSent) => {
             conn.sending.set(0);
             if conn.lingering.get() {
-                // It is of no more use if it was killed.
+                // Stop lingering if the connection is killed.
                 let _ = unless_killed(conn, conn.lingered.wait()).await;
             }
         }
@@ -88,29 +85,29 @@ pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Front<R>>, conn: &Rc<Con
     writer.socket.shutdown();
     conn.dead.set(true);
     conn.poke.set();
-    // What was appended stays appended; nobody is there to be told.
+    // Appended batches stay appended; only their responses are dropped.
     let unsent = std::mem::take(&mut *conn.answers.borrow_mut());
     drop(unsent);
     None
 }
 
-/// Why this task writes no more, though nothing is wrong.
+/// Reason for a writer task to end normally.
 enum Done {
-    /// There is nothing left, and nothing will come.
+    /// The queue is empty and the reader has ended.
     AllSent,
-    /// What is next belongs to another share.
+    /// The next send belongs to another scheduling class.
     HandOver,
 }
 
-/// Why nothing more is written.
+/// Reason for a writer to end abnormally.
 enum Ended {
-    /// The sweeper, the reader or the end of the node.
+    /// Closed by a timeout, the reader or shutdown.
     Killed,
-    /// The network.
+    /// A network error.
     Broken(IoError),
 }
 
-/// What comes of `work`, unless the connection is killed before.
+/// Runs `work`, cancelling it if the connection is killed.
 async fn unless_killed<R: Rt, T>(conn: &Conn<R>, work: impl Future<Output = T>) -> Result<T, Ended> {
     let killed = async {
         conn.killed.wait().await;
@@ -155,7 +152,7 @@ async fn write<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, writer: &mut Wri
     }
 }
 
-/// Carries out what is asked, and puts its answer to what is sent next.
+/// Executes a deferred request and adds its response to the outbox.
 async fn answer<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Rc<Conn<R>>,
@@ -168,7 +165,7 @@ async fn answer<R: Rt>(
             let weight = weigh(front, kind, &meta);
             let mut working = unless_killed(conn, front.core.requests.take(weight)).await?;
             let work = Box::pin(carry_out(front, conn, kind, (meta, held), &mut working));
-            // These wait for long and change nothing.
+            // These can wait long and change no state, so they are safe to cancel.
             let reply = if matches!(kind, Kind::Fetch | Kind::Login) { unless_killed(conn, work).await? } else { work.await };
             conn.carried_out();
             put_reply(front, (kind, correlation, began), reply, out);
@@ -194,7 +191,7 @@ async fn answer<R: Rt>(
     Ok(())
 }
 
-/// The answer at the front, if nothing has to be waited for.
+/// Dequeues the next response if it is ready.
 fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<Answer<R>> {
     let ready = match conn.answers.borrow().front()? {
         Answer::Ready { .. } => true,
@@ -288,7 +285,7 @@ async fn send<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnWri
         for chunk in chunks(std::mem::take(&mut out.pieces), chunk) {
             conn.sending.set(rt.mono().max(1));
             socket.send(&chunk).await?;
-            // A peer that reads fast takes all at once, and others have had no turn meanwhile.
+            // Sends to a fast reader never block, so yield to other tasks.
             rt.yield_now().await;
         }
     }
@@ -312,7 +309,7 @@ async fn send<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnWri
     Ok(())
 }
 
-/// Pieces in groups of at most `most` bytes; a larger piece is cut.
+/// Groups pieces into chunks of at most `most` bytes, splitting where necessary.
 fn chunks(pieces: Vec<Bytes>, most: usize) -> impl Iterator<Item = Vec<Bytes>> {
     let mut pieces = pieces.into_iter();
     let mut rest: Option<Bytes> = None;

@@ -1,6 +1,6 @@
-//! A listener that bounds its connections, speaks TLS where it is to, and closes silent connections.
+//! HTTP listener with a connection limit, optional TLS and an idle timeout.
 //!
-//! A connection past the maximum takes the place of the oldest one: clients that connect and send nothing must not keep probes from asking whether the node lives.
+//! At the limit, a new connection evicts the oldest one, so that idle clients cannot block liveness probes.
 
 use super::Door;
 use axum::{extract::connect_info::Connected, serve::IncomingStream};
@@ -24,25 +24,25 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-/// The first byte of a connection that speaks TLS, and of no request.
+/// First byte of a TLS handshake. No HTTP request starts with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// Accepts connections, of which no more than a maximum are open.
+/// A listener that limits the number of open connections.
 pub(super) struct Bounded {
     listener: TcpListener,
     door: Door,
     places: Places,
-    /// A connection that waits for a place.
+    /// An accepted connection that is waiting for a slot.
     accepted: Option<(TcpStream, SocketAddr)>,
     silence_max: Duration,
-    /// Connections on which TLS is agreed on, each for itself: a slow one keeps nobody else waiting.
+    /// TLS handshakes in progress. Each has its own task, so a slow one does not delay the others.
     opening: JoinSet<Option<(Watched, Peer)>>,
 }
 
-/// Who has connected.
+/// Authentication state of a connected client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
-    /// It has shown who it is, or nobody wants to know.
+    /// Whether the client is authenticated, or authentication is not required.
     pub(super) is_known: bool,
 }
 
@@ -53,26 +53,26 @@ impl Bounded {
     }
 }
 
-/// The places of all connections.
+/// Pool of connection slots.
 struct Places {
     max: usize,
     free: Arc<Semaphore>,
-    /// For each connection, the oldest first, what closes it. Some may be closed already.
+    /// Eviction signal of each connection, oldest first. Some connections may already be closed.
     taken: VecDeque<oneshot::Sender<()>>,
 }
 
-/// The place of one connection, until it is dropped.
+/// Slot of one connection, released on drop.
 struct Place {
     _permit: OwnedSemaphorePermit,
-    /// Done once a newer connection needs the place.
+    /// Completes when a newer connection needs the slot.
     wanted: oneshot::Receiver<()>,
 }
 
 impl Places {
-    /// Takes a place, that of the oldest connection if none is free.
+    /// Acquires a slot, evicting the oldest connection if none is free.
     async fn take(&mut self) -> Place {
         self.taken.retain(|place| !place.is_closed());
-        // Fewer are taken where a connection has been told to close and has not yet: this future may have been dropped since.
+        // `taken` omits a connection that was evicted but has not closed yet, so calling this again after a cancellation does not evict a second one.
         if self.taken.len() >= self.max
             && let Some(oldest) = self.taken.pop_front()
         {
@@ -86,14 +86,16 @@ impl Places {
     }
 }
 
-/// The next connection, and its place. `accepted` keeps a connection that waits for a place, since this future may be dropped meanwhile.
+/// Accepts the next connection and acquires its slot.
+///
+/// Cancel-safe: a connection that is waiting for a slot is kept in `accepted`.
 async fn next(
     listener: &mut TcpListener,
     places: &mut Places,
     accepted: &mut Option<(TcpStream, SocketAddr)>,
 ) -> (TcpStream, SocketAddr, Place) {
     if accepted.is_none() {
-        // axum's own listener knows which errors to wait out: a peer that is gone, or no file handle left.
+        // axum's listener retries transient errors: aborted connections and file descriptor exhaustion.
         *accepted = Some(axum::serve::Listener::accept(listener).await);
     }
     let place = places.take().await;
@@ -142,7 +144,7 @@ impl axum::serve::Listener for Bounded {
     }
 }
 
-/// Agrees on TLS with whoever has connected, and sees who that is.
+/// Performs the TLS handshake and authenticates the client.
 async fn open(door: &Door, tls: &Tls, stream: TcpStream) -> io::Result<(Box<dyn Io>, Peer)> {
     let mut first = [0];
     if tls.is_optional() && stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE {
@@ -161,19 +163,19 @@ impl Connected<IncomingStream<'_, Bounded>> for Peer {
     }
 }
 
-/// A stream of bytes both ways.
+/// A bidirectional byte stream.
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// A connection with its place among the connections, and a clock that every byte sets back.
+/// A connection with its slot and an idle timer that every read and write resets.
 pub(super) struct Watched {
     stream: Box<dyn Io>,
     silence: Pin<Box<Sleep>>,
     silence_max: Duration,
-    /// `None` once the listener is gone, which closes nothing.
+    /// `None` after eviction or after the listener is dropped. Dropping the listener does not close the connection.
     place: Option<Place>,
-    /// A newer connection has taken the place.
+    /// Whether a newer connection has evicted this one.
     is_evicted: bool,
 }
 
@@ -182,7 +184,7 @@ impl Watched {
         Self { stream, silence: Box::pin(sleep(silence_max)), silence_max, place: Some(place), is_evicted: false }
     }
 
-    /// `polled`, or a time-out if it is pending and the connection has been silent for too long.
+    /// Like `check_timeout`, but resets the idle timer when the operation completes.
     fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let done = ready!(self.wait(cx, polled));
         let until = Instant::now() + self.silence_max;
@@ -190,12 +192,12 @@ impl Watched {
         Poll::Ready(done)
     }
 
-    /// The same for what moves no bytes by itself.
+    /// Returns `polled`, or an error if it is pending and the connection was evicted or idle for too long.
     fn wait<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_pending() {
             match self.place.as_mut().map(|place| Pin::new(&mut place.wanted).poll(cx)) {
                 Some(Poll::Ready(wanted)) => {
-                    // What is done must not be polled again.
+                    // A completed receiver must not be polled again.
                     self.place = None;
                     self.is_evicted = wanted.is_ok();
                 }

@@ -1,11 +1,8 @@
-//! What the outside may ask of the control thread: `/metrics`, `/livez`, `/readyz`, `/version`.
+//! HTTP endpoints on the control thread: `/metrics`, `/livez`, `/readyz`, `/version`.
 //!
-//! The node implements [`NodeView`] and calls [`serve`] on the control thread's tokio. Nothing here reaches into a core: a
-//! view answers from what the cores sent last. At most [`CONNECTIONS_MAX`] connections are open at a time, and one that
-//! is silent for [`SILENCE_MAX`] is closed.
+//! The node implements [`NodeView`] and calls [`serve`] on the control thread's tokio runtime. Handlers never call into a core; they use the latest snapshots that the cores sent. At most [`CONNECTIONS_MAX`] connections are open at a time, and a connection that is idle for [`IDLE_TIMEOUT`] is closed.
 //!
-//! Whether a node lives and is ready anybody may ask: those who do, such as balancers, have no certificates. What else there is, is for whoever has shown one where
-//! clients have to show who they are ([`Door`]).
+//! `/livez` and `/readyz` need no authentication, because load balancers have no certificates. The other endpoints require a client certificate if authentication is enabled ([`HttpSecurity`]).
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the control thread runs tokio")]
 
 mod listener;
@@ -30,52 +27,52 @@ use serde_json::json;
 use std::{future::Future, io, sync::Arc, time::Duration};
 use tokio::net::TcpListener;
 
-/// Most connections at a time; one more takes the place of the oldest.
+/// Maximum number of open connections. At the limit, a new connection evicts the oldest.
 pub const CONNECTIONS_MAX: usize = 64;
-/// A connection that neither sends nor takes a byte for this long is closed.
+/// Time without reads or writes after which a connection is closed.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Which software and node this is.
+/// Software version and node identity, served at `/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct About {
     /// Always `millpond`.
     pub name: &'static str,
     /// The software's version.
     pub version: String,
-    /// The cluster, as text.
+    /// Cluster ID.
     pub cluster_id: String,
-    /// The node.
+    /// Node ID.
     pub node_id: u64,
-    /// Its cores.
+    /// Number of cores.
     pub cores: u16,
-    /// When it started, in ms since 1970.
+    /// Start time, in ms since the Unix epoch.
     pub started_ms: i64,
 }
 
-/// What the node shows of itself. Called for every request, on the control thread: answers at once.
+/// Node state exposed over HTTP. Called on the control thread for every request, so it must not block.
 pub trait NodeView: Send + Sync + 'static {
     /// The newest snapshot of every core.
     fn cores(&self) -> Vec<CoreSnapshot>;
-    /// Why the process should be restarted: cores that have not reported for long. Empty if it lives.
+    /// Returns the reasons to restart the process (cores that have stopped reporting). Empty if the node is live.
     fn dead(&self) -> Vec<String>;
-    /// Why no traffic should be sent here: recovering, learning what its cluster knows, stopping, disk full. Empty if it is ready.
+    /// Returns the reasons not to send traffic to the node: recovering, catching up on metadata, stopping, disk full. Empty if it is ready.
     fn unready(&self) -> Vec<String>;
-    /// Which software and node this is.
+    /// Returns the software version and node identity.
     fn about(&self) -> About;
 }
 
-/// How connections begin. By default they are in the clear, and nobody has to show who it is.
+/// TLS and authentication settings of the HTTP listener. The default is plaintext without authentication.
 #[derive(Clone, Debug, Default)]
 pub struct Door {
-    /// They speak TLS.
+    /// TLS configuration; `None` means plaintext.
     pub tls: Option<Tls>,
-    /// Whoever wants to know more than whether the node lives shows the certificate of a node or of a client.
+    /// Whether endpoints other than the health probes require a node or client certificate.
     pub authenticate: bool,
-    /// Which user a client's certificate stands for.
+    /// Rules that map a client certificate to a user.
     pub principals: PrincipalRules,
 }
 
-/// Serves until `stop` is done, then finishes what is under way.
+/// Serves until `stop` completes, then finishes in-flight requests.
 pub async fn serve(
     listener: TcpListener,
     door: Door,
@@ -97,7 +94,7 @@ fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Pee
     routes.into_make_service_with_connect_info()
 }
 
-/// Whoever asks has shown who it is, where that is wanted.
+/// Extractor that rejects unauthenticated clients if authentication is required.
 struct Known;
 
 impl<S: Sync> FromRequestParts<S> for Known {

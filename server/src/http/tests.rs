@@ -52,7 +52,7 @@ async fn ask(at: SocketAddr, line: &str) -> (u16, String, String) {
     said(TcpStream::connect(at).await.expect("it listens"), line).await
 }
 
-/// The same on a connection.
+/// Like `send_request`, on an existing connection.
 async fn said(mut conn: impl AsyncRead + AsyncWrite + Unpin, line: &str) -> (u16, String, String) {
     let request = format!("{line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     conn.write_all(request.as_bytes()).await.expect("sent");
@@ -68,7 +68,7 @@ fn parsed(body: &str) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn each_page_answers() {
+async fn each_endpoint_responds() {
     let node = Arc::new(Pretend::default());
     let (at, stop, server) = start(node.clone(), Door::default()).await;
 
@@ -100,9 +100,9 @@ async fn each_page_answers() {
     server.await.expect("no panic").expect("no error");
 }
 
-/// Connections that send nothing, as many as there may be, must not keep a probe from its answer.
+/// Idle connections must not block a probe, even at the connection limit.
 #[tokio::test]
-async fn connection_past_the_limit_takes_the_place_of_the_oldest() {
+async fn connection_past_the_limit_evicts_the_oldest() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
     let bounded = Bounded::new(listener, Door::default(), 2, Duration::from_secs(60));
@@ -119,7 +119,7 @@ async fn connection_past_the_limit_takes_the_place_of_the_oldest() {
 }
 
 #[tokio::test]
-async fn silent_connection_is_closed() {
+async fn idle_connection_is_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
     let bounded = Bounded::new(listener, Door::default(), 2, Duration::from_millis(200));
@@ -132,7 +132,7 @@ async fn silent_connection_is_closed() {
     server.abort();
 }
 
-/// An authority, and files of whom it signs for.
+/// A certificate authority for tests.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -149,7 +149,7 @@ impl Authority {
         (params.signed_by(&key, &self.0).expect("signed"), key)
     }
 
-    /// Files of a node that it has signed, and that knows clients by the other one.
+    /// Writes the TLS files of a node signed by this CA, with `clients` as the client CA.
     fn node(&self, dir: &Path, clients: Option<&Self>) -> TlsFiles {
         let put = |name: &str, text: String| {
             let path = dir.join(name);
@@ -166,7 +166,7 @@ impl Authority {
         }
     }
 
-    /// How somebody connects who trusts this authority, and shows this certificate, if any.
+    /// Returns a connector that trusts this CA and presents the given client certificate, if any.
     fn trusting(&self, shown: Option<(Certificate, KeyPair)>) -> TlsConnector {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("an authority");
@@ -186,9 +186,9 @@ async fn connect(how: &TlsConnector, at: SocketAddr) -> io::Result<TlsStream<Tcp
     how.connect("localhost".try_into().expect("a name"), TcpStream::connect(at).await?).await
 }
 
-/// With TLS whoever shows a certificate of a node, or of a client whom a rule makes a user, is told all, others whether the node lives; who speaks no TLS is told nothing.
+/// A node certificate, or a client certificate that maps to a user, gives access to all endpoints. Other TLS clients reach only the probes. Plaintext clients are rejected unless TLS is optional.
 #[tokio::test]
-async fn who_wants_to_know_more_shows_a_certificate() {
+async fn metrics_and_version_require_a_certificate() {
     let (nodes, clients, dir) = (Authority::new(), Authority::new(), tempfile::tempdir().expect("a directory"));
     let files = nodes.node(dir.path(), Some(&clients));
     let door = |optional| Door {
@@ -219,9 +219,9 @@ async fn who_wants_to_know_more_shows_a_certificate() {
     assert_eq!(said(connect(&nodes.trusting(Some(clients.sign("ann"))), at).await.expect("let in"), "GET /metrics").await.0, 200);
 }
 
-/// A handshake that makes no progress is closed as soon as a silent connection would be.
+/// The idle timeout also applies to TLS handshakes.
 #[tokio::test]
-async fn handshakes_that_are_silent_are_closed() {
+async fn stalled_handshake_is_closed() {
     let (nodes, dir) = (Authority::new(), tempfile::tempdir().expect("a directory"));
     let tls = Tls::read(&nodes.node(dir.path(), None)).expect("good files");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");

@@ -1,5 +1,3 @@
-//! What clients of Kafka see of a node.
-//!
-//! In reading order: [`wire`] the bytes of the protocol, without doing anything about them.
+//! Kafka protocol support. [`wire`] encodes and decodes the messages without acting on them.
 
 pub mod wire;

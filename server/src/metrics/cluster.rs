@@ -1,59 +1,59 @@
-//! A core's part in a cluster: its replicas, what they have done, and the other nodes as it sees them.
+//! Cluster metrics of one core: replicas, replication counters and peers.
 
 use millpond_raft::{Census, Counters};
 
-/// Most nodes that one core tells about one by one.
+/// Maximum number of peers that one core reports individually.
 pub const PEERS_MAX: usize = 256;
 
-/// See the module. What is counted group by group is as it was some seconds ago.
+/// Cluster metrics of one core. Values aggregated over Raft groups may be a few seconds old.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterSnapshot {
-    /// The node does not know yet what its cluster knows.
+    /// Whether the node is still catching up on cluster metadata.
     pub learning: bool,
     /// How far the clock of this node differs from the cluster's, in milliseconds.
     pub clock_error_ms: u64,
-    /// The time of the cluster is not certain.
+    /// Whether the cluster time is uncertain.
     pub clock_uncertain: bool,
-    /// Its replicas, counted.
+    /// Counts of this core's replicas.
     pub census: Census,
-    /// Partitions of all topics, wherever they live; told by core 0 alone.
+    /// Number of partitions in the cluster. Only core 0 reports it.
     pub known: u64,
-    /// Partitions that it answers for, be it that it leads their replicas or that they have no others.
+    /// Partitions led by this core, including unreplicated ones.
     pub led: u64,
-    /// Of those, partitions of which a replica is missing, silent or far behind.
+    /// Led partitions with a missing, unresponsive or lagging replica.
     pub under_replicated: u64,
-    /// What its replicas have done.
+    /// Raft counters of this core's replicas.
     pub counters: Counters,
     /// The other nodes, at most [`PEERS_MAX`].
     pub peers: Vec<PeerSnapshot>,
-    /// Topics with partitions that it answers for, at most [`super::TOPICS_MAX`]: they are among [`super::CoreSnapshot::topics`].
+    /// Topics with partitions led by this core: a subset of [`super::CoreSnapshot::topics`], at most [`super::TOPICS_MAX`].
     pub topics: Vec<LedSnapshot>,
 }
 
-/// Another node, as a core sees it.
+/// State of a peer node as seen by one core.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerSnapshot {
-    /// The node.
+    /// Node ID.
     pub node: u64,
-    /// Whether all homes of the core have heard from it lately.
+    /// Whether all log directories of the core have recently received a message from the peer.
     pub heard: bool,
-    /// Connections to it, for replication and for questions.
+    /// Connections to the peer, for replication and for requests.
     pub connections: u64,
-    /// Messages of replicas that wait to be sent to it.
+    /// Raft messages queued for the peer.
     pub waiting_messages: u64,
-    /// Their bytes.
+    /// Size of the queued messages.
     pub waiting_bytes: u64,
 }
 
-/// A topic's partitions that one core answers for.
+/// Metrics of the partitions of one topic that a core leads.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LedSnapshot {
     /// The topic.
     pub topic: String,
-    /// Its partitions that are answered for here.
+    /// Partitions led by this core.
     pub led: u64,
-    /// Of those, partitions of which a replica is missing, silent or far behind.
+    /// Led partitions with a missing, unresponsive or lagging replica.
     pub under_replicated: u64,
-    /// Entries that the slowest of all their replicas lacks.
+    /// Lag of the slowest replica of these partitions, in entries.
     pub lag_entries_max: u64,
 }

@@ -1,6 +1,6 @@
-//! A histogram of durations with fixed bounds: cheap to count into, cheap to copy, and the same everywhere.
+//! Latency histogram with fixed bucket bounds, cheap to update and to copy.
 
-/// Upper bounds of the buckets in ns, each included; a last bucket has no bound.
+/// Inclusive upper bounds of the buckets, in ns. One more bucket holds all larger values.
 pub const BOUNDS_NS: [u64; 18] = [
     10_000,
     25_000,
@@ -22,7 +22,7 @@ pub const BOUNDS_NS: [u64; 18] = [
     5_000_000_000,
 ];
 
-/// Durations that were observed, by bucket.
+/// Histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
     counts: [u64; BOUNDS_NS.len() + 1],
@@ -35,20 +35,20 @@ impl Latency {
         self.add(ns, 1);
     }
 
-    /// Counts `n` durations of about `ns` each: for histograms with other bounds, bucket by bucket.
+    /// Records `n` durations of about `ns` each. Used to import a histogram with different bounds.
     pub fn add(&mut self, ns: u64, n: u64) {
         let bucket = BOUNDS_NS.partition_point(|bound| *bound < ns);
         self.counts[bucket] += n;
         self.sum_ns = self.sum_ns.saturating_add(ns.saturating_mul(n));
     }
 
-    /// How many were counted.
+    /// Returns the number of recorded durations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// All of them together, in ns.
+    /// Returns the sum of the recorded durations, in ns.
     #[must_use]
     pub fn sum_ns(&self) -> u64 {
         self.sum_ns

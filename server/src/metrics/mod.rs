@@ -1,11 +1,8 @@
-//! What the cores tell about themselves.
+//! Per-core metrics.
 //!
-//! A core counts in plain integers of its own ([`CoreSnapshot`], no atomics, no locks) and sends a copy to the control
-//! thread about once a second. [`render`] turns the newest copy of every core into OpenMetrics text.
+//! Each core counts in its own plain integers ([`CoreSnapshot`], no atomics, no locks) and sends a copy to the control thread about once a second. [`render`] turns the latest copy of every core into OpenMetrics text.
 //!
-//! Counters only grow while the process lives and begin at 0 when it starts; gauges are as they were when the copy was made.
-//! Everything is bounded: request kinds and error codes are the protocol's, per-topic numbers are cut at
-//! [`TOPICS_MAX`], and what is cut is counted in [`CoreSnapshot::topics_left_out`].
+//! Counters are monotonic and start at 0 with the process; gauges have their value at the time of the copy. Cardinality is bounded: the protocol fixes request kinds and error codes, and per-topic series are limited to [`TOPICS_MAX`]. Omitted series are counted in [`CoreSnapshot::topics_left_out`].
 
 mod cluster;
 mod latency;
@@ -24,19 +21,19 @@ pub use requests::{RequestKind, Requests};
 use millpond_log::{LogStats, stats::SYNC_BUCKETS_US};
 use millpond_wire::messages::Code;
 
-/// Codes of failure there are, [`Code::Ok`] included.
+/// Number of error codes, including [`Code::Ok`].
 pub const CODES: usize = Code::BadTimestamp as usize + 1;
-/// Most topics, and most group positions, that one core tells about one by one.
+/// Maximum number of topics, and of consumer lags, that one core reports individually.
 pub const TOPICS_MAX: usize = 1_000;
 
-/// One core at one moment.
+/// Point-in-time metrics of one core.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CoreSnapshot {
-    /// Which core.
+    /// Core index.
     pub core: u16,
-    /// Least that a file system of its homes has left, in bytes.
+    /// Smallest free space among the file systems of the core's log directories, in bytes.
     pub disk_free_bytes: u64,
-    /// What that file system has in all, in bytes; 0 until it was looked at.
+    /// Total size of that file system, in bytes; 0 until first measured.
     pub disk_bytes: u64,
     /// Time it has been busy since the start, in ns. Its rate is the utilisation over any window.
     pub busy_ns: u64,
@@ -46,19 +43,19 @@ pub struct CoreSnapshot {
     pub utilisation: f64,
     /// Every bounded queue that the core reads from or owns.
     pub queues: Vec<QueueSnapshot>,
-    /// Its journals, added up: `JournalSnapshot::from(&log.stats())`.
+    /// Sum over the core's journals: `JournalSnapshot::from(&log.stats())`.
     pub journal: JournalSnapshot,
     /// Bytes in segments of its partitions.
     pub segment_bytes: u64,
     /// Segments of its partitions.
     pub segments: u64,
-    /// Bytes of unsettled entries and of cache in memory.
+    /// Bytes of unflushed and cached entries in memory.
     pub tail_bytes: u64,
     /// Partitions it owns.
     pub partitions: u64,
-    /// Memory it accounts for (tail, buffers, frames under way), in bytes.
+    /// Accounted memory (tail, buffers, in-flight frames), in bytes.
     pub memory_bytes: u64,
-    /// Its budget, in bytes.
+    /// Memory budget, in bytes.
     pub memory_bytes_max: u64,
     /// Connections open now.
     pub connections: u64,
@@ -66,7 +63,7 @@ pub struct CoreSnapshot {
     pub connections_accepted: u64,
     /// Connections refused or closed for breaking the protocol or a limit.
     pub connections_refused: u64,
-    /// Clients that have not shown who they are.
+    /// Failed authentication attempts.
     pub logins_refused: u64,
     /// Bytes received from clients.
     pub bytes_in: u64,
@@ -80,19 +77,19 @@ pub struct CoreSnapshot {
     pub batches_in: u64,
     /// Produced records that were refused.
     pub refused: RefusedRecords,
-    /// Milliseconds of throttling that quotas gave out.
+    /// Throttle time imposed by quotas, in ms.
     pub throttled_ms: u64,
-    /// Requests answered, with the time from the whole frame to the whole reply.
+    /// Request latencies, from complete request frame to complete response.
     pub requests: Requests,
-    /// Failures answered, by [`Code`] as index.
+    /// Error responses, indexed by [`Code`].
     pub errors: PerCode,
     /// Topics with partitions here, at most [`TOPICS_MAX`].
     pub topics: Vec<TopicSnapshot>,
-    /// How far groups are behind in partitions here, at most [`TOPICS_MAX`].
+    /// Consumer lag in this core's partitions, at most [`TOPICS_MAX`] entries.
     pub lags: Vec<LagSnapshot>,
-    /// Its part in a cluster.
+    /// Replication and peer metrics.
     pub cluster: ClusterSnapshot,
-    /// Topics and lags that did not fit.
+    /// Topics and lags omitted because of the limit.
     pub topics_left_out: u64,
 }
 
@@ -103,12 +100,12 @@ impl CoreSnapshot {
         Self { core, ..Self::default() }
     }
 
-    /// Counts a request that was answered `ns` after it was whole.
+    /// Records a request whose response was ready `ns` after the request was fully received.
     pub fn count_request(&mut self, kind: impl Into<RequestKind>, ns: u64) {
         self.requests.observe(kind.into(), ns);
     }
 
-    /// Counts a failure that was answered, whole or in part.
+    /// Counts an error returned for a request or a part of one.
     pub fn count_error(&mut self, code: Code) {
         self.errors.0[code as usize] += 1;
     }
@@ -127,36 +124,36 @@ impl Default for PerCode {
 /// A bounded queue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QueueSnapshot {
-    /// What waits in it: `mesh`, `offload`, `settle`...
+    /// Queue name, exported as the `queue` label.
     pub name: &'static str,
-    /// How much waits now.
+    /// Current depth.
     pub depth: u64,
-    /// How much may wait.
+    /// Capacity.
     pub depth_max: u64,
 }
 
 /// A core's journal.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JournalSnapshot {
-    /// Flushes that were written and synced.
+    /// Completed journal commits (write and sync).
     pub syncs: u64,
-    /// Flushes by time from the start of the write to the end of the sync, by bucket of [`SYNC_BUCKETS_US`].
+    /// Commit latency from the start of the write to the end of the sync, by bucket of [`SYNC_BUCKETS_US`].
     pub sync_latency: [u64; SYNC_BUCKETS_US.len() + 1],
-    /// All these times together, in µs.
+    /// Sum of the commit latencies, in µs.
     pub sync_latency_sum_us: u64,
     /// Entries written.
     pub entries: u64,
     /// Bytes written, padding and marks included.
     pub bytes: u64,
-    /// Bytes that went on into segments.
+    /// Bytes flushed to segments.
     pub settled_bytes: u64,
-    /// Journal files that hold something.
+    /// Journal files in use.
     pub files: u64,
-    /// Files that have left their places and are on the disk as yet.
+    /// Files in the trash that are not yet removed from disk.
     pub trash_files: u64,
-    /// Reads answered from memory.
+    /// Reads served from memory.
     pub reads_tail: u64,
-    /// Reads answered from segments.
+    /// Reads served from segments.
     pub reads_segments: u64,
     /// Appended and not yet synced, in bytes.
     pub unsynced_bytes: u64,
@@ -212,11 +209,11 @@ pub struct TopicSnapshot {
     pub partitions: u64,
     /// Their bytes on disk.
     pub bytes: u64,
-    /// Offsets after their last committed records, added up: its rate is the topic's records per second.
+    /// Sum of the partitions' high watermarks. Its rate is the topic's records per second.
     pub end_offsets: u64,
 }
 
-/// How far a group is behind.
+/// Lag of a consumer group in one partition.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LagSnapshot {
     /// Consumer group.
@@ -225,6 +222,6 @@ pub struct LagSnapshot {
     pub topic: String,
     /// The partition.
     pub partition: u32,
-    /// Records between its position and the end.
+    /// Records between the committed offset and the end of the partition.
     pub records: u64,
 }

@@ -2,10 +2,10 @@
 
 use millpond_batch::{BatchError, RecordFault};
 
-/// Produced records that were refused. A batch that is refused for its own faults counts as one.
+/// Counts of rejected produced records. A batch-level error counts as one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RefusedRecords {
-    /// The batch or its records are not built as Kafka has them.
+    /// The batch or its records violate Kafka's format.
     malformed: u64,
     /// The checksum of the batch was wrong.
     checksum: u64,

@@ -14,13 +14,13 @@ use prometheus_client::{
 };
 use std::fmt;
 
-/// A metric's name, its help, and where its value is.
+/// A metric's name, help text and value accessor.
 type Column = (&'static str, &'static str, fn(&CoreSnapshot) -> u64);
 
 /// The media type of what [`render`] returns.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The newest snapshot of every core, as OpenMetrics text. `version` is the software's; a node that is not `ready` wants no traffic.
+/// Renders the latest snapshot of every core as OpenMetrics text, with the software version and the node's readiness.
 #[must_use]
 pub fn render(version: &str, ready: bool, cores: Vec<CoreSnapshot>) -> String {
     let mut registry = Registry::with_prefix("millpond");
@@ -229,7 +229,7 @@ fn code_name(code: usize) -> String {
     Code::try_from(code as i32).map_or_else(|_| code.to_string(), |c| snake(&format!("{c:?}")))
 }
 
-/// `FetchOffsets` as `fetch_offsets`, as metrics are spelled.
+/// Converts a name to snake case: `FetchOffsets` becomes `fetch_offsets`.
 fn snake(name: &str) -> String {
     let mut out = String::new();
     for c in name.chars() {

@@ -4,7 +4,7 @@ use super::Latency;
 use crate::kafka::wire::{Api, versions};
 use millpond_wire::messages::Kind;
 
-/// Kinds of request of the native protocol, [`Kind::Unknown`] included.
+/// Number of request kinds in the native protocol, including [`Kind::Unknown`].
 const NATIVE: usize = Kind::Login as usize + 1;
 /// One more than the largest key of an API of Kafka's protocol.
 const KAFKA: usize = keys_end(versions::ALL);
@@ -20,7 +20,7 @@ const fn keys_end(apis: &[Api]) -> usize {
     end
 }
 
-/// What a request asks for, in either protocol.
+/// Request type in either protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// In the native protocol.

@@ -104,9 +104,9 @@ fn latencies_fall_into_the_right_bucket() {
     assert_eq!(latency.sum_ns(), u64::MAX, "a sum that does not fit stays at the end");
 }
 
-/// A kind or a code behind the last that is counted would end the node.
+/// A kind or code beyond the end of the counter arrays would crash the node.
 #[test]
-fn every_kind_and_every_code_has_its_place() {
+fn every_kind_and_code_has_a_counter() {
     let mut snapshot = CoreSnapshot::new(0);
     let kinds: Vec<Kind> = (0..1_000).filter_map(|n| Kind::try_from(n).ok()).collect();
     let codes: Vec<Code> = (0..1_000).filter_map(|n| Code::try_from(n).ok()).collect();

@@ -1,9 +1,8 @@
-//! Addresses of other nodes by their names, for clusters whose nodes get new addresses when they restart, as containers do.
+//! Fallback addresses of peers, for clusters whose nodes change address on restart, as containers do.
 //!
-//! A node tells its cluster its address when it starts, which takes a majority. If all nodes have new addresses, there is none, since every node knows the old ones only.
-//! So while a node has not caught up with its cluster, the control thread looks up the names that the others advertise, and they are dialled at either address.
+//! A node registers its address at startup, which needs a quorum. If all addresses have changed there is no quorum, because each node knows only the old ones. So until a node has caught up on metadata, the control thread resolves the peers' advertised host names, and peers are dialled at both addresses.
 //!
-//! A node that cannot be registered for want of a majority is remembered here as well: with the one that it has told, it may be a majority.
+//! The address of a peer whose registration failed for lack of a quorum is also kept here: that peer and this node may form a quorum.
 
 use crate::catalog::Node;
 use millpond_runtime::Nanos;
@@ -13,14 +12,14 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// The two addresses of a node are dialled in turns of this length, in ns. Longer than a dial may take, so that neither is always missed.
+/// Interval at which dialling alternates between a node's two addresses, in ns. Longer than the dial timeout, so that neither is always skipped.
 const TURN_NS: Nanos = 3_000_000_000;
 
 /// Names of the other nodes, and what they resolve to.
 #[derive(Debug, Default)]
 pub struct Addresses {
     names: Mutex<BTreeMap<String, Option<IpAddr>>>,
-    /// Nodes as they have described themselves since this one started, by their ids.
+    /// Node descriptions that peers have announced since this node started, by node id.
     told: Mutex<BTreeMap<u64, Node>>,
 }
 
@@ -29,7 +28,7 @@ impl Addresses {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what a node says of itself.
+    /// Records the description that a peer has announced.
     pub fn note(&self, id: u64, node: Node) {
         self.told.lock().unwrap_or_else(PoisonError::into_inner).insert(id, node);
     }
@@ -53,8 +52,7 @@ impl Addresses {
         }
     }
 
-    /// Where a log directory of a node can be reached: at its last known address or, in every other turn, at the one that it has told, or
-    /// that its name resolves to.
+    /// Returns the address of a peer's log directory, alternating between the last known address and the announced or resolved one.
     #[must_use]
     pub fn find(&self, id: u64, node: &Node, home: u32, now: Nanos) -> Option<SocketAddr> {
         let known = node.at(home)?;
@@ -75,7 +73,7 @@ mod tests {
     use millpond_wire::messages::NodeInfo;
 
     #[test]
-    fn node_is_found_at_its_old_address_and_at_the_one_its_name_has() {
+    fn find_alternates_between_known_and_resolved_address() {
         let info = NodeInfo { host: "b".into(), ip: "10.0.0.2".into(), port: 7400, ports: vec![7401], homes: 1, ..NodeInfo::default() };
         let node = from_wire(&info).expect("a node");
         assert_eq!(node.state, NodeState::In);

@@ -1,21 +1,19 @@
-//! Memory of a core by the kibibyte: who wants some takes it from a pool, in the order of asking, and gives it back by dropping
-//! what it holds.
+//! Per-core memory pools, accounted in KiB. Permits are granted in FIFO order and released on drop.
 //!
-//! A pool knows whether anybody waits for it. While somebody does, those who hold its memory and do nothing with it are
-//! closed sooner ([`crate::front`]). Nobody waits for more of a pool while holding some of it, or two could wait for each other.
+//! While a pool has waiters, the frontend closes stalled connections that hold its memory sooner. A task must not wait on a pool while holding a permit from it: that could deadlock.
 
 use super::config::MemoryPlan;
 use std::{cell::Cell, rc::Rc, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Memory that was taken.
+/// Memory acquired from a pool; released on drop.
 pub type Held = OwnedSemaphorePermit;
 
 const KIB: usize = 1024;
-/// Requests up to this weight, in bytes, do not wait behind heavier ones.
+/// Requests with a memory estimate up to this size, in bytes, do not queue behind larger ones.
 const SMALL_BYTES: usize = 16 * KIB;
 
-/// See the module.
+/// A fixed memory budget that grants permits in FIFO order.
 #[derive(Debug)]
 pub struct Pool {
     all_kib: usize,
@@ -23,7 +21,7 @@ pub struct Pool {
     waiting: Rc<Cell<usize>>,
 }
 
-/// Somebody waits, for as long as this lives.
+/// Guard that counts as one waiter until dropped.
 struct Waiting(Rc<Cell<usize>>);
 
 impl Drop for Waiting {
@@ -33,19 +31,19 @@ impl Drop for Waiting {
 }
 
 impl Pool {
-    /// A pool of so many bytes, one KiB at the least.
+    /// Creates a pool of `bytes` bytes, at least one KiB.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         let all_kib = (bytes / KIB).clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         Self { all_kib, free: Arc::new(Semaphore::new(all_kib)), waiting: Rc::default() }
     }
 
-    /// What is charged for so many bytes: whole KiB, and what is larger than the pool takes all of it.
+    /// Rounds `bytes` up to whole KiB, capped at the pool's capacity.
     fn kib(&self, bytes: usize) -> usize {
         bytes.div_ceil(KIB).min(self.all_kib)
     }
 
-    /// Takes memory, waiting for it.
+    /// Acquires memory, waiting until it is available.
     pub async fn take(&self, bytes: usize) -> Held {
         if let Some(held) = self.try_take(bytes) {
             return held;
@@ -55,7 +53,7 @@ impl Pool {
         Arc::clone(&self.free).acquire_many_owned(self.kib(bytes) as u32).await.expect("nobody closes a pool")
     }
 
-    /// Takes memory if it is there and nobody waits for it.
+    /// Acquires memory if it is available and there are no waiters.
     #[must_use]
     pub fn try_take(&self, bytes: usize) -> Option<Held> {
         if self.is_pressed() {
@@ -64,26 +62,26 @@ impl Pool {
         Arc::clone(&self.free).try_acquire_many_owned(self.kib(bytes) as u32).ok()
     }
 
-    /// Gives back what `held` has beyond `bytes`.
+    /// Releases the part of `permit` that exceeds `bytes`.
     pub fn shrink(&self, held: &mut Held, bytes: usize) {
         let spare = held.num_permits().saturating_sub(self.kib(bytes));
         drop(held.split(spare));
     }
 
-    /// Whether somebody waits for it.
+    /// Whether any task is waiting for memory.
     #[must_use]
     pub fn is_pressed(&self) -> bool {
         self.waiting.get() > 0
     }
 
-    /// Bytes that are taken.
+    /// Bytes in use.
     #[must_use]
     pub fn used(&self) -> usize {
         (self.all_kib - self.free.available_permits().min(self.all_kib)) * KIB
     }
 }
 
-/// Memory of the requests of a core that are carried out.
+/// Memory pools for the requests that a core is executing.
 #[derive(Debug)]
 pub struct Requests {
     small: Pool,
@@ -100,21 +98,22 @@ pub struct Working {
 }
 
 impl Requests {
-    /// A quarter is for small requests alone.
+    /// Creates the pools, reserving a quarter of the request memory for small requests.
     #[must_use]
     pub fn new(plan: &MemoryPlan) -> Self {
         let small = plan.requests / 4;
         Self { small: Pool::new(small), large: Pool::new(plan.requests - small), waits: Pool::new(plan.waits) }
     }
 
-    /// Memory for a request of this weight; waits for it. One that is heavier than all of it has all to itself.
+    /// Waits for memory for a request estimated at `bytes`. A request larger than its pool takes the whole pool.
     pub async fn take(&self, bytes: usize) -> Working {
         let pool = if bytes <= SMALL_BYTES { &self.small } else { &self.large };
         Working { held: pool.take(bytes).await, bytes, waits: false }
     }
 
-    /// Lets a request that waits for something else keep its memory, at the expense of those that wait and not of those that could
-    /// run. False if there is no room: then it must not wait with it.
+    /// Moves the charge of a request that is about to block to the pool for waiting requests, so that runnable requests are not starved.
+    ///
+    /// Returns false if that pool is full; the request must then not block while holding its permit.
     pub fn may_wait(&self, working: &mut Working) -> bool {
         if !working.waits
             && let Some(held) = self.waits.try_take(working.bytes)
@@ -124,7 +123,7 @@ impl Requests {
         working.waits
     }
 
-    /// What an answer of so many bytes needs of the request's memory until it is sent.
+    /// Shrinks a request's permit to the size of its response, to be held until the response is sent.
     pub fn answered(&self, working: Working, bytes: usize) -> Held {
         let Working { mut held, waits, bytes: weight } = working;
         let pool = match (waits, weight <= SMALL_BYTES) {
@@ -136,13 +135,13 @@ impl Requests {
         held
     }
 
-    /// Whether somebody waits for memory to run with.
+    /// Whether any request is waiting for memory to execute.
     #[must_use]
     pub fn is_pressed(&self) -> bool {
         self.small.is_pressed() || self.large.is_pressed()
     }
 
-    /// Bytes that are taken.
+    /// Bytes in use.
     #[must_use]
     pub fn used(&self) -> usize {
         self.small.used() + self.large.used() + self.waits.used()
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_wait_are_served_in_their_order_and_nobody_overtakes_them() {
+    fn waiters_are_served_in_fifo_order() {
         let pool = Pool::new(10 * KIB);
         let first = pool.try_take(8 * KIB).expect("there is room");
         let mut large = pin!(pool.take(5 * KIB));
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn giving_up_is_no_waiting() {
+    fn cancelled_waiter_is_not_counted() {
         let pool = Pool::new(KIB);
         let _all = pool.try_take(5 * KIB).expect("what is too large takes all");
         {
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_does_not_keep_others_from_running() {
+    fn blocked_requests_do_not_starve_runnable_ones() {
         let plan = MemoryPlan {
             tail: 0,
             connections: 0,

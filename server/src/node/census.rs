@@ -1,18 +1,17 @@
-//! What a core counts of its replicas and of the other nodes, for whoever watches the node.
+//! Per-core replica and peer statistics for metrics.
 //!
-//! Groups are looked at a few at a time, and only every few seconds: with thousands of them that rest, a look at each takes about a
-//! microsecond, and nothing else of them takes any time.
+//! Groups are scanned in small chunks and only every few seconds. Each takes about a microsecond, which is the only CPU cost of thousands of quiescent groups.
 
 use super::core::Core;
 use crate::metrics::{ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, TOPICS_MAX};
 use millpond_raft::{Census, Counters, Driver};
 use millpond_runtime::{CoreId, NodeId, Rt};
 
-/// Partitions that are looked at before others have their turn.
+/// Partitions scanned between yields.
 const AT_ONCE: usize = 64;
 
 impl<R: Rt> Core<R> {
-    /// What can be told only by a look at each replica here.
+    /// Collects the statistics that require a scan of every replica on this core.
     pub async fn census(&self) -> ClusterSnapshot {
         let mut all = ClusterSnapshot { census: self.count_replicas(), ..ClusterSnapshot::default() };
         if self.id() == CoreId(0) {
@@ -35,7 +34,7 @@ impl<R: Rt> Core<R> {
         all
     }
 
-    /// Adds some partitions of a topic, from this one on. Whether there were any.
+    /// Adds one chunk of a topic's partitions, starting at `from`, to `sum`. Returns false if none were left.
     fn look_at_some(&self, sum: &mut LedSnapshot, from: usize) -> bool {
         let Some(route) = self.route(&sum.topic) else { return false };
         let catalog = self.catalog.borrow();
@@ -64,7 +63,7 @@ impl<R: Rt> Core<R> {
         all
     }
 
-    /// What its replicas have done since the start.
+    /// Raft counters of this core's replicas since startup.
     #[must_use]
     pub fn replica_counters(&self) -> Counters {
         let mut all = Counters::default();
@@ -72,7 +71,7 @@ impl<R: Rt> Core<R> {
         all
     }
 
-    /// The other nodes, as this core sees them. Homes that not all nodes have see none.
+    /// Returns the state of each peer as seen from this core. Only log directories that exist on all nodes count.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerSnapshot> {
         let homes = self.catalog.borrow().homes(self.homes());

@@ -1,11 +1,8 @@
-//! One clock for the cluster: what is deleted by its age must not depend on the clock of a single node.
+//! Cluster time, so that time-based deletion does not depend on the clock of a single node.
 //!
-//! A node compares its wall clock with those of the other nodes every [`EVERY`] and takes the median of all, its own included. Between
-//! two comparisons, and while no majority answers, the time goes on with the monotonic clock: a jump of the wall clock has no effect.
-//! Retention and compaction go by that time, and wait until it is known after a start.
+//! Every [`COMPARE_INTERVAL`] a node takes the median of all nodes' wall clocks, including its own. Between comparisons, and while no majority responds, cluster time advances with the monotonic clock, so wall clock jumps have no effect. Retention and compaction use cluster time and wait after startup until it is known.
 //!
-//! A node without others has only its own clock. If that jumps ahead, the time goes on as before for [`ALONE_WAIT`], so that an
-//! operator can correct the clock before anything is deleted by it.
+//! A single node has only its own clock. A forward jump is ignored for [`JUMP_GRACE`], so that an operator can correct the clock before data is deleted.
 
 use super::Core;
 use millpond_runtime::{Nanos, Rt, Share, rt::timeout};
@@ -14,14 +11,14 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 /// How often clocks are compared.
 const EVERY: Duration = Duration::from_secs(10);
-/// A node that does not answer within this time is left out.
+/// A node that does not respond within this time is left out.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// A difference that is reported, in milliseconds.
+/// Clock skew above which a warning is logged, in milliseconds.
 const WRONG_MS: i64 = 60 * 1000;
-/// For how long a node without others goes by the old time after its clock has jumped ahead.
+/// How long a single node ignores a forward jump of its wall clock.
 const ALONE_WAIT: Duration = Duration::from_secs(3600);
 
-/// What a core knows of the time.
+/// A core's view of cluster time.
 #[derive(Debug, Default)]
 pub struct Clock {
     /// The time of the cluster, in milliseconds since 1970, at a time of the monotonic clock.
@@ -35,11 +32,11 @@ impl Clock {
     }
 }
 
-/// How far the median of all clocks is ahead of the local one, in milliseconds. `others` has how far other nodes' clocks are ahead, of those
-/// that answered; `nodes` counts all other nodes; `known` is how far the time that was known before is ahead.
+/// Returns the offset of the median clock from the local clock, in milliseconds.
 ///
-/// `None` without a majority. An even number of clocks has two medians: the one nearer to `known` counts, and there is none if they differ by more than
-/// [`WRONG_MS`] and nothing was known.
+/// `others` holds the offsets of the peers that responded, `nodes` is the total number of peers, and `known` is the offset of the previous cluster time.
+///
+/// Returns `None` without a majority. An even number of clocks has two medians: the one closer to `known` is used. Without `known`, the result is `None` if they differ by more than [`SKEW_MS_MAX`].
 fn median_ahead(mut others: Vec<i64>, nodes: usize, known: Option<i64>) -> Option<i64> {
     let answered = others.len() + 1;
     if answered * 2 <= nodes + 1 {
@@ -55,8 +52,7 @@ fn median_ahead(mut others: Vec<i64>, nodes: usize, known: Option<i64>) -> Optio
     }
 }
 
-/// The time of a node without others: its wall clock, unless that has jumped ahead of the `known` time. `adopt_at` is when it is believed
-/// then.
+/// Returns the cluster time of a single node: its wall clock, unless that has jumped ahead of `known_ms`. `adopt_at` tracks when such a jump will be accepted.
 fn alone(wall_ms: i64, known_ms: Option<i64>, mono: Nanos, adopt_at: &mut Option<Nanos>) -> i64 {
     let Some(known_ms) = known_ms.filter(|known_ms| wall_ms - known_ms > WRONG_MS) else {
         *adopt_at = None;
@@ -87,7 +83,7 @@ impl<R: Rt> Core<R> {
         self.cluster_ms().map_or(0, |cluster_ms| self.rt.wall_ms().abs_diff(cluster_ms))
     }
 
-    /// Core 0: compares the clocks of the nodes for as long as the node runs, and tells the other cores.
+    /// Spawns the task on core 0 that periodically compares node clocks and publishes the result to all cores.
     pub fn compare_clocks(self: &Rc<Self>) {
         let core = Rc::clone(self);
         self.rt.spawn("compare clocks", Share::Background, async move {
@@ -113,13 +109,13 @@ impl<R: Rt> Core<R> {
         let now_ms = if others.is_empty() {
             alone(self.rt.wall_ms(), self.cluster_ms(), self.rt.mono(), adopt_at)
         } else {
-            // The wall clock may jump meanwhile, so that times are compared as differences from the monotonic clock.
+            // The wall clock may jump during the exchange, so times are compared as offsets from the monotonic clock.
             let mono_ms = || (self.rt.mono() / 1_000_000) as i64;
             let mut there = Vec::with_capacity(others.len());
             for node in &others {
                 let asked_ms = mono_ms();
                 let answer = timeout(&self.rt, ANSWER_MAX, self.ask_node::<Pong>(*node, Kind::Ping, &Ping {})).await;
-                // A node of an earlier version does not say.
+                // Older versions do not report their clock.
                 if let Some(wall_ms) = answer.ok().and_then(Result::ok).map(|pong| pong.wall_ms).filter(|ms| *ms != 0) {
                     there.push(wall_ms - (asked_ms + mono_ms()) / 2);
                 }
@@ -132,13 +128,12 @@ impl<R: Rt> Core<R> {
         };
         let known = Some((now_ms, self.rt.mono()));
         for core in self.core_ids() {
-            // A core that is lost needs no time.
+            // Ignore cores that have stopped.
             let _ = self.at(core, move |core| async move { core.clock.known.set(known) }).await;
         }
     }
 
-    /// Has the logs of this core judge ages by the time of the cluster, and only the leader of a group remove its records: the
-    /// others begin where it does.
+    /// Configures this core's logs to apply retention by cluster time, and only on the leader. Followers adopt the leader's log start offset.
     pub(super) fn keep_time(self: &Rc<Self>) {
         for log in self.logs.values() {
             let (clock, decides) = (Rc::downgrade(self), Rc::downgrade(self));
@@ -158,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_clock_of_three_does_not_count() {
+    fn median_ignores_one_skewed_clock_of_three() {
         let day = 86_400_000;
         assert_eq!(median_ahead(vec![day, 5], 2, None), Some(5), "another node is ahead");
         assert_eq!(median_ahead(vec![-day, -day + 5], 2, Some(0)), Some(-day + 5), "this node is ahead");
@@ -167,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clocks_that_differ_tell_the_time_only_if_it_was_known() {
+    fn two_disagreeing_clocks_need_a_previous_time() {
         let day = 86_400_000;
         assert_eq!(median_ahead(vec![-1_000], 1, None), Some(-1_000), "the earlier one deletes less");
         assert_eq!(median_ahead(vec![-day], 2, None), None);
@@ -175,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_alone_that_jumps_ahead_is_believed_after_a_while() {
+    fn single_node_accepts_forward_jump_after_grace_period() {
         let (mut adopt_at, hour) = (None, ALONE_WAIT.as_nanos() as Nanos);
         assert_eq!(alone(5_000, None, 0, &mut adopt_at), 5_000);
         assert_eq!(alone(6_000, Some(5_900), 1, &mut adopt_at), 6_000);

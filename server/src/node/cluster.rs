@@ -1,8 +1,6 @@
-//! The other nodes, and who leads what: what every core knows of both.
+//! Each core's view of its peers and its cache of group leaders.
 //!
-//! Who leads a group its replicas know first; the core where one lives tells the other cores of its node, and a leader's node tells the other nodes. What is known may be
-//! old: whoever is asked and does not lead says so, and who does. What is told of a leader goes with the term in which it leads, and never gives way to an older one;
-//! clients that want to know have the nodes with replicas asked for those that may have changed ([`Core::learn_leaders`]).
+//! Replicas see leader changes first. A replica's core notifies the other cores of its node, and the leader's node notifies other nodes. The cache may be stale: a non-leader rejects requests with a leader hint. Each entry carries its term and is never replaced by an older one. Client metadata requests refresh possibly stale entries from the nodes with replicas ([`Core::refresh_leaders`]).
 
 use super::{core::Core, remote::Remote};
 use crate::catalog::{Age, Home, META_GROUP, Node, Partition};
@@ -20,49 +18,49 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What was said of a leader within this time is not asked for again, in ns.
+/// How long a leader cache entry is considered fresh, in ns.
 const HEARD_NS: Nanos = 1_000_000_000;
-/// How long a node is asked who leads.
+/// Timeout of a leader query to a peer.
 const ASK_MAX: Duration = Duration::from_secs(2);
-/// How long one waits to hear of leaders of which nothing is known, in ns, and how often one looks.
+/// Maximum wait for unknown leaders, in ns, and the poll interval during that wait.
 const LEARN_NS: Nanos = 300_000_000;
 const LEARN_LOOK: Duration = Duration::from_millis(10);
 
-/// Who leads a group, as far as a node knows.
+/// The last known leader of a group and its term.
 type Leader = Option<(NodeId, Term)>;
-/// Who leads groups now.
+/// A batch of leader changes.
 type News = Vec<(GroupId, Leader)>;
 
-/// What is known of the leader of a group.
+/// Leader cache entry of one group.
 #[derive(Clone, Copy, Debug, Default)]
 struct Heard {
     leader: Leader,
-    /// When it was said last, or asked for; 0 for never.
+    /// Time of the last update or query; 0 for never.
     at: Nanos,
 }
 
-/// See the module.
+/// A core's view of the cluster: peers, connections to them and cached leaders.
 #[derive(Default)]
 pub struct Cluster {
     leaders: RefCell<FxHashMap<GroupId, Heard>>,
-    /// What drivers here have said and others have not been told.
+    /// Leader changes reported by local drivers and not yet broadcast.
     news: Rc<RefCell<BTreeMap<GroupId, Leader>>>,
     told: Rc<Notify>,
     /// All other nodes.
     others: Rc<RefCell<BTreeMap<u64, Node>>>,
     linked: RefCell<BTreeSet<(Home, u64)>>,
     pub(super) remotes: RefCell<BTreeMap<NodeId, Vec<Rc<Remote>>>>,
-    /// A snapshot took the place of the catalog's log, and the catalog does not know; on core 0.
+    /// Set on core 0 when a snapshot has replaced the metadata log and the catalog has not been reloaded yet.
     pub(super) meta_replaced: Cell<bool>,
-    /// Where replicas elsewhere begin of what this core leads.
+    /// Log start offsets of remote replicas of the partitions that this core leads.
     pub(super) starts: RefCell<super::starts::Known>,
-    /// Groups that are to be looked at soon.
+    /// Groups queued for reconciliation.
     pub(super) unsettled: RefCell<BTreeSet<GroupId>>,
-    /// How far new replicas must be to vote.
+    /// Catch-up targets that learners must reach to become voters.
     pub(super) near: RefCell<super::near::Near>,
-    /// This node ends: it leads nothing any more if others can.
+    /// Set while this node shuts down: it transfers leadership wherever possible.
     pub ending: Cell<bool>,
-    /// This node does not know yet what its cluster knows: clients are told to come later. See [`Core::set_learning`].
+    /// Set while this node is catching up on metadata: clients get a retriable error. See [`Core::set_catching_up`].
     pub learning: Cell<bool>,
 }
 
@@ -79,23 +77,25 @@ impl Cluster {
 }
 
 impl<R: Rt> Core<R> {
-    /// Where a log directory of another node can be reached.
+    /// Returns the address of a peer's log directory.
     pub(super) fn find(&self, node: NodeId, home: u32) -> Option<SocketAddr> {
         self.shared.addresses.find(node.0, self.cluster.others.borrow().get(&node.0)?, home, self.rt.mono())
     }
 
-    /// Who leads a group, as far as that is known here.
+    /// Returns the cached leader of a group.
     #[must_use]
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         self.led_by(group).map(|(node, _)| node)
     }
 
-    /// Who leads a group and in which term, as far as that is known here.
+    /// Returns the cached leader of a group and its term.
     fn led_by(&self, group: GroupId) -> Leader {
         self.cluster.leaders.borrow().get(&group)?.leader
     }
 
-    /// Who leads a group that lives elsewhere, or should: a node that came later may not have been told, and whoever should lead knows better.
+    /// Returns the remote node to contact for a group: the cached leader, or else the preferred leader.
+    ///
+    /// A node that joined later may have missed the announcement; the preferred leader can redirect it.
     pub(super) fn leads_elsewhere(&self, group: GroupId) -> Option<NodeId> {
         let should = || {
             let catalog = self.catalog.borrow();
@@ -105,13 +105,13 @@ impl<R: Rt> Core<R> {
         self.leader_of(group).or_else(should).filter(|node| node.0 != self.identity.node_id)
     }
 
-    /// Who answers for a partition, as far as that is known here: its leader, or else the node that should lead it.
+    /// Returns the cached leader of a partition, or else its preferred leader.
     #[must_use]
     pub fn answers_for(&self, partition: &crate::catalog::Partition) -> NodeId {
         self.leader_of(partition.group).unwrap_or_else(|| NodeId(partition.preferred()))
     }
 
-    /// The same, and the term in which it leads, if that is known.
+    /// Returns the cached or preferred leader of a partition, and its term if known.
     #[must_use]
     pub fn answers_in_term(&self, partition: &Partition) -> (NodeId, Option<Term>) {
         match self.led_by(partition.group) {
@@ -120,7 +120,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Has the nodes with replicas of these groups asked who leads them, if that may have changed here; waits a little for those of which nothing is known.
+    /// Refreshes possibly stale leaders of `groups` from the nodes with replicas, waiting briefly for those that are unknown.
     pub async fn learn_leaders(self: &Rc<Self>, groups: BTreeMap<GroupId, Vec<u64>>) {
         let (now, me) = (self.rt.mono().max(1), NodeId(self.identity.node_id));
         let (mut by_node, mut strange): (BTreeMap<NodeId, Vec<u64>>, _) = (BTreeMap::new(), Vec::new());
@@ -144,7 +144,7 @@ impl<R: Rt> Core<R> {
             let core = Rc::clone(self);
             self.rt.spawn("ask who leads", Share::Serve, async move {
                 let asked = Leads { groups, ..Leads::default() };
-                // Of one that does not answer nothing is learnt: others have replicas, too, and it is asked again.
+                // Failures are ignored: other replicas are queried too, and the query is repeated later.
                 if let Ok(Ok(told)) = timeout(&core.rt, ASK_MAX, core.ask_node::<Leads>(node, Kind::WhoLeads, &asked)).await {
                     core.hear_node(node, told).await;
                 }
@@ -155,7 +155,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Says who leads groups, as far as it is known here.
+    /// Responds to a leader query from the local cache.
     pub fn who_leads(&self, asked: Leads) -> Leads {
         let (mut terms, mut nodes) = (Vec::with_capacity(asked.groups.len()), Vec::with_capacity(asked.groups.len()));
         for group in &asked.groups {
@@ -166,7 +166,7 @@ impl<R: Rt> Core<R> {
         Leads { terms, nodes, ..asked }
     }
 
-    /// The nodes are others, or elsewhere: as the catalog has them.
+    /// Updates the set of peers and their addresses from the catalog.
     pub(super) fn find_nodes(&self) {
         let nodes: Vec<(u64, Node)> = self.catalog.borrow().nodes().map(|(id, node)| (id, node.clone())).collect();
         if nodes.is_empty() {
@@ -174,14 +174,14 @@ impl<R: Rt> Core<R> {
         }
         let knows = !self.cluster.learning.get();
         if knows && self.is_member() && nodes.iter().all(|(id, _)| *id != self.identity.node_id) {
-            // What is known here will be old from now on.
+            // The local metadata will be stale from now on.
             tracing::warn!(node = self.identity.node_id, "this node was taken out of its cluster");
             self.set_learning(true);
         }
         self.meet(nodes);
     }
 
-    /// Whether a node that says so comes with the disk that is known here; false, and said, if that was put back to what it was before.
+    /// Checks a peer's disk generation against the catalog. Logs a warning and returns false if its disk was rolled back.
     pub fn is_of_age(&self, node: NodeId, age: Age) -> bool {
         let known = self.catalog.borrow().node(node.0).map_or(Age::default(), |node| node.age);
         let fine = age.may_be(known);
@@ -192,16 +192,16 @@ impl<R: Rt> Core<R> {
         fine
     }
 
-    /// Has clients of this core told to come later, or served from here on.
+    /// Sets whether this core rejects clients with a retriable error because it is catching up on metadata.
     pub fn set_learning(&self, learning: bool) {
         self.cluster.learning.set(learning);
         if self.id() == CoreId(0) {
-            // One core speaks for all: they are told one after the other.
+            // Cores are updated one after another; core 0 sets the node-wide flag.
             self.shared.set_learning(learning);
         }
     }
 
-    /// These are the nodes of the cluster.
+    /// Sets the cluster's nodes and opens Raft links to new peers.
     pub fn meet(&self, nodes: Vec<(u64, Node)>) {
         let me = NodeId(self.identity.node_id);
         *self.cluster.others.borrow_mut() = nodes.into_iter().filter(|(id, _)| *id != me.0).collect();
@@ -225,7 +225,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Has all cores told who leads what, for as long as the node runs.
+    /// Spawns the task that broadcasts local leader changes until the node stops.
     pub(super) fn watch_leaders(self: &Rc<Self>) {
         for driver in self.drivers.values() {
             let (news, told) = (Rc::clone(&self.cluster.news), Rc::clone(&self.cluster.told));
@@ -254,18 +254,18 @@ impl<R: Rt> Core<R> {
     }
 
     async fn tell_leaders(self: &Rc<Self>, news: News) {
-        // Whoever waits for records of one that leads no more is to hear of it.
+        // Wake readers that wait on a partition that may have lost leadership.
         news.iter().filter_map(|(group, _)| self.partition(*group)).for_each(|partition| partition.wake());
         self.cluster.unsettled.borrow_mut().extend(news.iter().map(|(group, _)| *group));
         self.tell_nodes(&news);
         self.spread(news).await;
     }
 
-    /// Tells all cores of this node.
+    /// Sends leader changes to all cores of this node.
     async fn spread(self: &Rc<Self>, news: News) {
         for core in self.core_ids() {
             let news = news.clone();
-            // A core that is lost needs no news.
+            // Ignore cores that have stopped.
             let _ = self.at(core, move |core| async move { core.hear_leaders(&news) }).await;
         }
     }
@@ -276,7 +276,7 @@ impl<R: Rt> Core<R> {
         for (group, leader) in news {
             let heard = leaders.entry(*group).or_default();
             let Some((_, term)) = leader else {
-                // The last one that is known is a better guess than none, unless that was a replica here, which would know.
+                // Keep the last known leader as a hint, unless it was this node, which knows that it no longer leads.
                 if heard.leader.is_some_and(|(node, _)| node == me) {
                     *heard = Heard::default();
                 }
@@ -288,7 +288,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Tells other nodes of groups that this one leads now, if they have no replica that would tell them.
+    /// Announces the groups that this node now leads to peers that have no replica of them.
     fn tell_nodes(self: &Rc<Self>, news: &[(GroupId, Leader)]) {
         let me = NodeId(self.identity.node_id);
         let led = |(group, leader): &(GroupId, Leader)| leader.filter(|(node, _)| *node == me).map(|(_, term)| (*group, term));
@@ -306,13 +306,13 @@ impl<R: Rt> Core<R> {
             }
             let core = Rc::clone(self);
             self.rt.spawn("tell leaders", Share::Serve, async move {
-                // One that cannot be told asks when somebody wants to know.
+                // A peer that misses the announcement queries on demand.
                 let _ = core.ask_node::<Done>(node, Kind::Leads, &Leads { groups, terms, nodes: Vec::new() }).await;
             });
         }
     }
 
-    /// Another node says who leads groups: itself, if it does not say that others do.
+    /// Applies a peer's leader report. If the report lists no nodes, the peer itself is the leader.
     pub async fn hear_node(self: &Rc<Self>, node: NodeId, leads: Leads) {
         tracing::debug!(node = node.0, groups = leads.groups.len(), "a node says who leads");
         let mut nodes = leads.nodes.iter().copied();

@@ -1,4 +1,4 @@
-//! What a node is asked to be, the same on all of its cores.
+//! Node configuration and the memory plan derived from it, identical on all cores.
 
 use crate::{
     catalog::PARTITIONS_DEFAULT,
@@ -13,68 +13,67 @@ use std::{
     path::PathBuf,
 };
 
-/// Least memory of a core, in bytes.
+/// Minimum memory per core, in bytes.
 pub const MEMORY_PER_CORE_MIN: usize = 64 << 20;
-/// Bytes of a fetch for which nobody says how many.
+/// Default size limit of a fetch, in bytes.
 pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
-/// Most bytes of one fetch, a single larger batch excepted.
+/// Maximum size of a fetch, in bytes; a single batch may exceed it.
 pub const FETCH_BYTES_MAX: usize = 8 << 20;
-/// Segments of all homes may be this part of the files that the process may have open...
+/// Divisor of the process's open file limit that gives the budget for open segments of all log directories.
 const OPEN_SEGMENTS_PART: u64 = 4;
-/// ...but no more than so many in one home: where each of a thousand partitions is written to, none is to be opened for each write.
+/// Maximum open segments per log directory. Large enough that a thousand active partitions need no reopen per write.
 const OPEN_SEGMENTS_MAX: u64 = 4096;
-/// Files that a home has open beside the segments that it keeps open: journal files, segments that are being written, compacted or deleted.
+/// Open files per log directory besides cached segments: journal files and segments being written, compacted or deleted.
 const OTHER_FILES_PER_HOME: usize = 64;
-/// Files of the process that belong to no home: rings, HTTP, connections between nodes.
+/// File descriptors outside log directories: rings, HTTP, connections between nodes.
 const OTHER_FILES: usize = 256;
-/// Connections of a core, however few files may be open.
+/// Connections allowed per core however low the open file limit is.
 const CONNECTIONS_MIN: usize = 16;
 /// Longest wait of a fetch, in ms.
 pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 
-/// See the module.
+/// Startup configuration of a node, shared by all its cores.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The data directory.
     pub data: PathBuf,
-    /// Where all cores listen together. With port 0 the system picks all ports, else core N also listens on the port
-    /// 1 + N above.
+    /// Listen address shared by all cores. Core N also listens on this port + 1 + N; with port 0 the system picks all ports.
     pub listen: SocketAddr,
-    /// The host that clients are told to connect to.
+    /// Host name advertised to clients.
     pub advertise: String,
-    /// Settings of each journal home; ids, the home's number and its share of memory and open files are filled in.
+    /// Settings template for each log directory; ids, the directory's number and its memory and open file limits are filled in.
     pub log: LogConfig,
-    /// How replicas behave.
+    /// Raft settings.
     pub raft: RaftConfig,
-    /// Where other nodes find this one, on its ports.
+    /// IP address at which peers reach this node.
     pub ip: IpAddr,
-    /// Connections speak TLS, and only who shows a certificate of the authority of the nodes is taken for a node.
+    /// Whether connections use TLS. Peers must then present a certificate signed by the node CA.
     pub tls: bool,
-    /// Clients are to show who they are before anything else, by SASL; nodes, by their certificates.
+    /// Whether authentication is required: SASL for clients, certificates for nodes.
     pub authenticate: bool,
-    /// What is told to clients that say they are users that there are not.
+    /// Source of fake credentials for logins with unknown user names.
     pub strangers: Strangers,
-    /// Where it stands: replicas of a partition are spread over racks. Empty for nowhere in particular.
+    /// Rack of this node, or empty. Replicas of a partition are spread over racks.
     pub rack: String,
-    /// Nodes of the cluster that it is to be a part of, to begin with. None for one that founds a cluster, or knows its cluster already.
+    /// Seed nodes of the cluster to join. Empty if the node bootstraps a cluster or is already a member.
     pub join: Vec<SocketAddr>,
-    /// The node whose place it is to take when it joins.
+    /// Id of the node that this one replaces when it joins.
     pub replace: Option<u64>,
-    /// It begins a cluster even if nodes of another one expect a member at its address.
+    /// Whether to bootstrap a new cluster even if another cluster expects a member at this address.
     pub new_cluster: bool,
-    /// Memory of the node for tails, caches and requests under way, in bytes.
+    /// Memory of the node for tails, caches and in-flight requests, in bytes.
     pub memory_bytes: usize,
-    /// How long committed offsets and transactional ids are kept that nobody uses.
+    /// Retention of unused committed offsets and transactional ids.
     pub retention: Retention,
-    /// Topics that are created without saying how.
+    /// Defaults for new topics.
     pub topics: TopicDefaults,
-    /// Most connections per core.
+    /// Maximum connections per core.
     pub connections_max: usize,
-    /// Who may do what.
+    /// Authorization settings.
     pub security: Security,
 }
 
-/// What holds for topics whose creation leaves it out.
+/// Defaults for values omitted when a topic is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicDefaults {
     /// Partitions (Kafka: `num.partitions`).
@@ -91,66 +90,62 @@ impl Default for TopicDefaults {
     }
 }
 
-/// Whether it matters who asks. By default it does not: everybody may do everything.
+/// Authorization settings. By default every operation is allowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Security {
-    /// Principals may do what ACLs let them, and nothing else.
+    /// Whether ACLs are enforced; anything they do not allow is denied.
     pub authorize: bool,
-    /// Principals that may do everything: `User:` and a name each.
+    /// Principals that bypass ACLs, each as `User:` followed by a name.
     pub super_users: Vec<String>,
-    /// Which user a client's certificate stands for.
+    /// Rules that map client certificates to users.
     pub principals: PrincipalRules,
 }
 
-/// How a core's memory is divided, all in bytes and for one core (but for the tail, of which each journal home has one).
+/// Division of a core's memory, in bytes. All budgets are per core except the tail, which is per log directory.
 ///
-/// Every part has its owner, who counts what it takes and says what happens at the edge. What is left, five thirty-seconds, is a
-/// reserve for what nobody counts: flushes, segments that are read or compacted, the one batch that is being decompressed for validation, tables, and the allocator's
-/// own waste.
+/// Each budget has an owner that tracks usage and defines the behaviour at the limit. The remainder, 9/64, is a reserve for untracked memory: journal commits, segment reads and compaction, the one batch being decompressed for validation, tables, and allocator overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
-    /// Tail of each journal home: without room in it producers wait.
+    /// Tail of each log directory. At the limit, producers wait.
     pub tail: usize,
-    /// Connections, [`NodeConfig::connection_bytes`] each: past it new ones are refused.
+    /// Connections, [`NodeConfig::connection_bytes`] each. At the limit, new ones are refused.
     pub connections: usize,
-    /// Buffers of frames that are arriving, but for the first bytes of each (`front::intake`): past it a frame waits.
+    /// Receive buffers, excluding the first bytes of each. At the limit, a frame waits.
     pub arriving: usize,
-    /// Batches on their way to another core: past it producers wait.
+    /// Batches being forwarded to another core. At the limit, producers wait.
     pub hopping: usize,
-    /// Answers of fetches until they are sent: past it fetches wait.
+    /// Unsent fetch responses. At the limit, fetches wait.
     pub leaving: usize,
-    /// Requests that are carried out, and their answers until they are sent: past it requests wait for their turn.
+    /// Executing requests and their unsent responses. At the limit, requests queue.
     pub requests: usize,
-    /// Fetches that wait for records: past it one looks again and again instead of waiting.
+    /// Fetches that wait for records. At the limit, a fetch polls instead.
     pub waits: usize,
-    /// Requests that wait for their turn behind others of their connection: past it nothing more is read from it.
+    /// Requests queued behind others on their connection. At the limit, reading from the connection pauses.
     pub queued: usize,
-    /// Members and positions of consumer groups: past it new ones are refused.
+    /// Members and committed offsets of consumer groups. At the limit, new ones are refused.
     pub groups: usize,
-    /// What clients of Kafka read in sessions: past it they say all with each fetch.
+    /// Kafka fetch sessions. At the limit, clients fall back to full fetch requests.
     pub sessions: usize,
 }
 
-/// What a connection takes without anything under way, in bytes: its two tasks, its socket, and what of its receive buffer is
-/// not charged.
+/// Memory of an idle connection, in bytes: its two tasks, its socket and the uncharged part of its receive buffer.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 
 impl MemoryPlan {
-    /// All that is handed out, the tails of `homes` homes included.
+    /// Sum of all budgets, including the tails of `log_dirs` log directories.
     #[must_use]
     pub fn total(&self, homes: usize) -> usize {
         let Self { tail, connections, arriving, hopping, leaving, requests, waits, queued, groups, sessions } = *self;
         tail * homes + connections + arriving + hopping + leaving + requests + waits + queued + groups + sessions
     }
 
-    /// The longest frame that is taken, its length not counted: half of the memory for arriving frames is kept for one frame that
-    /// goes past the other half.
+    /// Maximum frame size, excluding the length prefix. Half of the receive budget is reserved for one frame that overflows the other half.
     #[must_use]
     pub fn frame_bytes_max(&self) -> usize {
         FRAME_BYTES_MAX.min(self.arriving / 2)
     }
 
-    /// Most bytes of one answer of a fetch, a single larger batch excepted: several must have room beside each other.
+    /// Maximum size of a fetch response, chosen so that several fit in the budget. A single batch may exceed it.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> usize {
         FETCH_BYTES_MAX.min(self.leaving / 8)
@@ -158,7 +153,7 @@ impl MemoryPlan {
 }
 
 impl NodeConfig {
-    /// Divides the memory over `cores` cores with `homes` journals in all.
+    /// Divides the memory over `cores` cores with `log_dirs` log directories in total.
     #[must_use]
     pub fn memory_plan(&self, cores: usize, homes: usize) -> MemoryPlan {
         let (cores, homes) = (cores.max(1), homes.max(1));
@@ -178,13 +173,13 @@ impl NodeConfig {
         }
     }
 
-    /// Segments that each of `homes` journals may keep open.
+    /// Maximum open segments for each of `log_dirs` log directories.
     fn open_segments_max(&self, homes: usize) -> usize {
         let open = (sys::open_files().soft / OPEN_SEGMENTS_PART / homes.max(1) as u64).min(OPEN_SEGMENTS_MAX);
         self.log.open_segments_max.max(open as usize)
     }
 
-    /// Client connections that each core may have: as many as memory and the limit of open files allow. Storage and links between nodes always keep theirs.
+    /// Maximum client connections per core, bounded by memory and the open file limit. Descriptors for storage and peer links are reserved first.
     #[must_use]
     pub fn connections_per_core(&self, cores: usize, homes: usize) -> usize {
         let other_files = homes * (self.open_segments_max(homes) + OTHER_FILES_PER_HOME) + OTHER_FILES;
@@ -193,17 +188,17 @@ impl NodeConfig {
         self.connections_max.min(by_memory).min(by_files.max(CONNECTIONS_MIN))
     }
 
-    /// What a connection takes of the memory for connections, in bytes.
+    /// Memory charged per connection, in bytes.
     #[must_use]
     pub fn connection_bytes(&self) -> usize {
         CONNECTION_BYTES + if self.tls { SESSION_BYTES } else { 0 }
     }
 
-    /// Settings of one home's log.
+    /// Settings of one log directory.
     #[must_use]
     pub fn log_config(&self, home: u16, cores: usize, homes: usize) -> LogConfig {
         let tail = self.memory_plan(cores, homes).tail;
-        // They are in the tail and once more in the flush that takes them.
+        // Unsynced bytes are held twice: in the tail and in the journal commit that writes them.
         let unsynced = self.log.unsynced_bytes_max.min(tail / 8);
         LogConfig {
             home,

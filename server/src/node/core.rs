@@ -1,4 +1,4 @@
-//! One core: what it owns and what it knows.
+//! Per-core state: logs, partitions, routing tables and memory pools.
 
 use super::{
     NodeConfig, Shared,
@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Where a partition lives, as the hot path needs it.
+/// Routing entry of one partition, for the hot path.
 pub struct Place<R: Rt> {
     /// Its log.
     pub group: GroupId,
@@ -37,80 +37,80 @@ pub struct Place<R: Rt> {
     pub core: CoreId,
     /// Whether this node has it, or a replica of it.
     pub lives: bool,
-    /// The partition itself, if that is this core.
+    /// The partition, if this core owns it.
     pub here: Option<Rc<Partition<R>>>,
-    /// `min.insync.replicas` asks for more replicas than it has.
+    /// Whether `min.insync.replicas` exceeds the replication factor.
     pub lacks_replicas: bool,
 }
 
-/// A topic, as the hot path needs it.
+/// Routing entry of one topic, for the hot path.
 pub struct Route<R: Rt> {
-    /// Clients may read it, and nothing else.
+    /// Whether the topic is internal, and so read-only for clients.
     pub internal: bool,
-    /// What may be produced to it.
+    /// Validation rules for produced batches.
     pub accepts: Accepts,
-    /// By number.
+    /// Routing entries, indexed by partition number.
     pub places: Vec<Place<R>>,
 }
 
-/// See the module. All cells are borrowed for moments only, never across an await.
+/// State owned by one core. Cells are borrowed only briefly, never across an await.
 pub struct Core<R: Rt> {
-    /// The door.
+    /// The runtime.
     pub rt: R,
-    /// What was asked for at the start.
+    /// Startup configuration.
     pub config: Arc<NodeConfig>,
-    /// What it tells others beside calls.
+    /// State shared with the other threads.
     pub shared: Arc<Shared>,
-    /// Who the node is.
+    /// Identity of this node.
     pub identity: Identity,
-    /// The journals that live here.
+    /// Logs owned by this core, by log directory.
     pub logs: BTreeMap<Home, Log<R>>,
-    /// What drives the replicas in each of them.
+    /// Raft driver of each log directory.
     pub drivers: BTreeMap<Home, Driver<R>>,
-    /// What is known of other nodes.
+    /// Peers and cached leaders.
     pub cluster: Cluster,
-    /// What is known of the time.
+    /// Cluster time.
     pub clock: Clock,
-    /// The partitions that live here.
+    /// Partitions owned by this core.
     pub partitions: RefCell<FxHashMap<GroupId, Rc<Partition<R>>>>,
-    /// What all cores know.
+    /// This core's copy of the cluster metadata.
     pub catalog: RefCell<Catalog>,
-    /// The same, for looking up by name.
+    /// Routing table derived from the catalog, by topic name.
     pub routes: RefCell<BTreeMap<String, Rc<Route<R>>>>,
-    /// Groups whose positions live here, by partition of `__consumer_offsets`.
+    /// Coordinators on this core, by partition of `__consumer_offsets`.
     pub coordinators: RefCell<BTreeMap<u32, Rc<Seat>>>,
-    /// The catalog has changed and the coordinators do not know.
+    /// Set when the catalog has changed and the coordinators have not been updated yet.
     pub(super) coordinators_behind: Cell<bool>,
-    /// Limits of clients.
+    /// Client quotas.
     pub quotas: RefCell<Quotas>,
-    /// What is counted here.
+    /// Metrics of this core.
     pub counters: RefCell<CoreSnapshot>,
     /// How the core's memory is divided.
     pub plan: MemoryPlan,
     /// Memory for batches on their way to other cores.
     pub(super) hopping: Pool,
-    /// Memory for answers of fetches that are not sent yet.
+    /// Memory for unsent fetch responses.
     pub leaving: Pool,
-    /// Memory for requests that are carried out, and for their answers.
+    /// Memory for executing requests and their responses.
     pub requests: Requests,
-    /// No more requests are taken.
+    /// Set once the core stops accepting requests.
     pub stopping: Cell<bool>,
     pub(super) validator: Validator,
     pub(super) landing: Landing,
     pub(super) holding: Holding,
     pub(super) mesh: Vec<Sender<Call<R>>>,
     pub(super) meta_turn: tokio::sync::Mutex<()>,
-    /// Held while groups are read back.
+    /// Held while a coordinator is loaded.
     pub(super) seats_turn: tokio::sync::Mutex<()>,
-    /// How far the catalog here follows its log; on core 0.
+    /// Next offset of the metadata log to apply; core 0 only.
     pub(super) meta_next: Cell<Offset>,
-    /// Whoever waits for that.
+    /// Notified when `meta_next` advances.
     pub(super) meta_followed: Notify,
     pub(super) producer_ids: RefCell<std::ops::Range<u64>>,
 }
 
 impl<R: Rt> Core<R> {
-    /// A core that owns `logs` and knows nothing yet.
+    /// Creates a core that owns `logs`, with an empty catalog.
     #[must_use]
     pub fn new(
         rt: R,
@@ -184,13 +184,13 @@ impl<R: Rt> Core<R> {
         (0..self.mesh.len()).map(|n| CoreId(n as u16))
     }
 
-    /// Journal homes there are, on all cores.
+    /// Number of log directories across all cores.
     #[must_use]
     pub fn homes(&self) -> u16 {
         self.identity.homes
     }
 
-    /// The core that owns a home.
+    /// The core that owns a log directory.
     #[must_use]
     pub fn owner(&self, home: Home) -> CoreId {
         CoreId(home.0 % self.mesh.len() as u16)
@@ -202,26 +202,25 @@ impl<R: Rt> Core<R> {
         self.routes.borrow().get(topic).cloned()
     }
 
-    /// A partition that lives here.
+    /// Returns the partition if this core owns it.
     #[must_use]
     pub fn partition(&self, group: GroupId) -> Option<Rc<Partition<R>>> {
         self.partitions.borrow().get(&group).cloned()
     }
 
-    /// Calls of other cores that wait.
+    /// Number of queued calls from other cores.
     #[must_use]
     pub fn mesh_depth(&self) -> usize {
         self.mesh[usize::from(self.id().0)].depth()
     }
 
-    /// Memory of requests under way that is accounted for, in bytes: batches that hop, requests that are carried out, and answers
-    /// that leave.
+    /// Tracked memory of in-flight requests, in bytes: forwarded batches, executing requests and unsent responses.
     #[must_use]
     pub fn request_bytes(&self) -> u64 {
         (self.hopping.used() + self.leaving.used() + self.requests.used()) as u64
     }
 
-    /// Takes no more requests: whoever waits for records is answered with what there is.
+    /// Stops accepting requests and wakes waiting fetches so that they return the available data.
     pub fn begin_stop(&self) {
         self.stopping.set(true);
         self.meta_followed.notify_waiters();

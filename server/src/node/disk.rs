@@ -11,7 +11,7 @@ impl<R: Rt> Core<R> {
         let reserve_bytes = self.config.log.disk_reserve_bytes;
         let mut fullest: Option<DiskSpace> = None;
         for (home, log) in &self.logs {
-            // An error shows where the disk is written to.
+            // Disk errors are reported by the write path.
             let Ok(space) = self.rt.space(&self.config.data.join(home_name(home.0))).await else { continue };
             let is_full = space.free < reserve_bytes || log.stats().disk_full;
             let disk = DiskSpace { free_bytes: space.free, total_bytes: space.total, reserve_bytes, is_full };

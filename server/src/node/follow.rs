@@ -1,5 +1,4 @@
-//! How a core follows the catalog: what core 0 has written and synced becomes true here, in the logs and in the tables of
-//! the hot path.
+//! Applies metadata that core 0 has made durable to a core's catalog, logs and routing tables.
 
 use super::{
     core::{Core, Place, Route},
@@ -15,20 +14,19 @@ use millpond_raft::Membership;
 use millpond_runtime::{GroupId, NodeId, Rt, Share};
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
-/// What can keep a core from following the catalog. The node halts: it would serve something else than it promised.
+/// Failure to apply metadata. The node halts, because its state would diverge from the committed metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     /// A record cannot be read.
     #[error(transparent)]
     Record(#[from] BadRecord),
-    /// The log refused.
+    /// A log operation failed.
     #[error(transparent)]
     Log(#[from] LogError),
 }
 
 impl<R: Rt> Core<R> {
-    /// Takes over records of `__meta` that are synced, and does to the logs here what they say. `topics` are those that the records
-    /// are about.
+    /// Applies durable `__meta` records to this core's catalog and logs. `topics` lists the affected topics.
     pub async fn follow(self: &Rc<Self>, records: &[Record], topics: &[String]) -> Result<(), FollowError> {
         let mut effects = Vec::new();
         {
@@ -47,7 +45,7 @@ impl<R: Rt> Core<R> {
         Ok(())
     }
 
-    /// Takes over the whole catalog and makes the logs here agree with it.
+    /// Replaces the whole catalog and reconciles this core's logs with it.
     pub async fn install(self: &Rc<Self>, catalog: Catalog) -> Result<(), FollowError> {
         self.quotas.borrow_mut().set_all(catalog.quotas());
         let mut effects = Vec::new();
@@ -55,7 +53,7 @@ impl<R: Rt> Core<R> {
             effects.extend(catalog.reconcile(self.identity.node_id, *home, &log.groups()));
         }
         if self.is_member() {
-            // What is committed may not be known yet, and with it whose groups these are: see `Core::drop_strangers`.
+            // The catalog may be stale, so unknown groups may still belong here: see `Core::drop_orphans`.
             effects.retain(|effect| !matches!(effect, Effect::Drop(..)));
         }
         let mut topics: Vec<String> = catalog.topics().map(|t| t.name.clone()).collect();
@@ -68,13 +66,13 @@ impl<R: Rt> Core<R> {
         Ok(())
     }
 
-    /// Whether this node is, or will be, one of several: its catalog is a replica.
+    /// Whether this node is in, or is joining, a multi-node cluster, so that its catalog is replicated.
     #[must_use]
     pub fn is_member(&self) -> bool {
         !self.is_founder() || self.logs.get(&Home(0)).is_some_and(|log| log.is_replica(META_GROUP))
     }
 
-    /// Drops groups that do not belong here. To be called once the catalog here is known to be what it is elsewhere.
+    /// Drops groups that are not assigned to this node. Call only once the catalog has caught up.
     pub async fn drop_strangers(self: &Rc<Self>) -> Result<(), FollowError> {
         let mut effects = Vec::new();
         for (home, log) in &self.logs {
@@ -84,7 +82,7 @@ impl<R: Rt> Core<R> {
         self.carry_out(effects).await
     }
 
-    /// Creates, alters and drops groups of the homes here, and returns when that is synced.
+    /// Creates, alters and drops groups in this core's log directories and waits until the changes are synced.
     async fn carry_out(self: &Rc<Self>, effects: Vec<Effect>) -> Result<(), FollowError> {
         let mut waits: BTreeMap<u16, (Log<R>, Lsn)> = BTreeMap::new();
         for effect in effects {
@@ -125,7 +123,7 @@ impl<R: Rt> Core<R> {
                 _ => return Ok(None),
             };
             match done {
-                // The change is decided: it waits for room as long as it takes.
+                // The change is already committed: retry until there is space.
                 Err(LogError::Full { .. } | LogError::DiskFull { .. } | LogError::Dropping { .. }) => {
                     self.rt.sleep(std::time::Duration::from_millis(20)).await;
                 }
@@ -134,7 +132,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Sees to it that a group is here as the catalog has it: alone, as a replica, or not at all.
+    /// Makes the local state of a group match the catalog: unreplicated, a replica, or absent.
     async fn begin(&self, log: &Log<R>, home: Home, group: GroupId, settings: &TopicSettings) -> Result<Option<Lsn>, LogError> {
         let me = self.identity.node_id;
         let found = self.catalog.borrow().partition_of(group).map(|(topic, n)| topic.partitions[n as usize].clone());
@@ -142,7 +140,7 @@ impl<R: Rt> Core<R> {
         let config = GroupConfig::from(settings);
         let there = log.state(group).is_some();
         match (partition.lives_on(me), &partition.replicas) {
-            // A new node reads how the catalog came about before it was known to it.
+            // Keep the metadata log: a new node replays records from before it was assigned a replica.
             (Lives::Elsewhere, _) if there && group != META_GROUP => self.end(log, home, group).map(Some),
             (Lives::Alone, _) if !there => log.create_group(group, config).map(Some),
             (Lives::Replica(id), Some(replicas)) => {
@@ -154,7 +152,7 @@ impl<R: Rt> Core<R> {
                 } else if !log.is_replica(group) {
                     driver.adopt(group, &members).await?;
                 } else if group != META_GROUP && driver.kept(group).is_some_and(|old| old < id) {
-                    // It was to be made anew, or went and comes again, and this node did not come to it.
+                    // This node missed a rebuild of the replica, or its removal and reassignment.
                     driver.retire(group, format!("replica {id} is to have its place"));
                 } else if driver.status(group).is_none() && driver.broken(group).is_none() {
                     driver.open(group).map_err(|e| LogError::Replica { group, what: e.to_string() })?;
@@ -165,7 +163,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// A group is here no longer.
+    /// Closes and drops a local group.
     fn end(&self, log: &Log<R>, home: Home, group: GroupId) -> Result<Lsn, LogError> {
         tracing::debug!(group = group.0, home = home.0, "a group is here no longer");
         if let Some(driver) = self.drivers.get(&home) {
@@ -174,7 +172,7 @@ impl<R: Rt> Core<R> {
         log.drop_group(group)
     }
 
-    /// Makes the tables of the hot path agree with the catalog about one topic.
+    /// Rebuilds the routing entry of one topic from the catalog.
     pub(super) fn refresh(&self, name: &str) {
         let catalog = self.catalog.borrow();
         let topic = catalog.topic(name);
@@ -209,7 +207,7 @@ impl<R: Rt> Core<R> {
         Route { internal: topic.internal, accepts: (&topic.settings).into(), places: places.collect() }
     }
 
-    /// Tells the coordinators here of changes of the catalog, if there were any since.
+    /// Passes pending topic changes to this core's coordinators.
     pub(super) fn tell_coordinators(self: &Rc<Self>) {
         if !self.coordinators_behind.replace(false) {
             return;

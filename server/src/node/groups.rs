@@ -1,9 +1,8 @@
-//! Consumer groups: each lives with its partition of `__consumer_offsets`, on the core that owns that.
+//! Consumer group requests. Each group is served by the core that owns its partition of `__consumer_offsets`.
 //!
-//! Two things keep a position from going back behind somebody's back:
-//! * between looking at a group and appending what follows from that, nothing is awaited: who may commit when it is looked at may still
-//!   when it is written;
-//! * who asks for positions waits for those that are written and not synced yet: they will be what the group goes on from.
+//! Two rules keep a committed offset from silently moving backwards:
+//! - There is no await between validating a commit and appending it, so the validation still holds when it is written.
+//! - An offset fetch waits for commits that are appended but not yet durable, because the group will resume from them.
 
 mod certain;
 mod classic;
@@ -35,33 +34,33 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How often members that fell silent are looked for.
+/// Interval between checks for expired member sessions.
 const EXPIRE_EVERY: Duration = Duration::from_secs(1);
-/// Records of one batch: a large group's tombstones go in several.
+/// Maximum records per batch; a large group's tombstones span several batches.
 const RECORDS_PER_BATCH: usize = 1_000;
 
-/// A coordinator and what is written but not applied yet.
+/// A loaded coordinator and its records that are appended but not yet applied.
 #[derive(Debug, Default)]
 pub struct Seat {
     /// The groups.
     pub coordinator: RefCell<Coordinator>,
-    /// The term in which it is of use: in another one others may have written.
+    /// The term in which this state is valid; other leaders may have written in later terms.
     term: Term,
-    /// Appended records in order of their offsets. They are applied in this order whoever hears first that they last.
+    /// Appended records in offset order. The first task to see them committed applies them in that order.
     unapplied: RefCell<VecDeque<(Offset, Vec<Record>)>>,
-    /// Transactions that are being ended, by their ids; and who is told when one has ended.
+    /// Ids of transactions that are being completed; `ended` is notified after each.
     ending: RefCell<BTreeSet<String>>,
     ended: Notify,
 }
 
 impl Seat {
-    /// A seat for groups as they were read back, of use in this term.
+    /// Wraps a coordinator that was loaded in `term`.
     #[must_use]
     pub fn new(coordinator: Coordinator, term: Term) -> Self {
         Self { coordinator: RefCell::new(coordinator), term, ..Self::default() }
     }
 
-    /// Of records that follow from what is applied, those whose keys were not written since: a commit that is under way must not be buried by the tombstone of the one before.
+    /// Drops records whose keys have a newer unapplied write, so that the tombstone of an old commit cannot delete one that is in flight.
     fn not_overtaken(&self, mut records: Vec<Record>) -> Vec<Record> {
         if !records.is_empty() {
             let unapplied = self.unapplied.borrow();
@@ -72,7 +71,7 @@ impl Seat {
     }
 }
 
-/// How long one waits for a commit before it looks whether this node still leads.
+/// Interval between leadership checks while waiting for a commit.
 const COMMIT_LOOK: Duration = Duration::from_millis(50);
 
 type Held = Rc<Seat>;
@@ -82,7 +81,7 @@ fn no_offsets() -> Failure {
 }
 
 impl<R: Rt> Core<R> {
-    /// Where a group lives: the partition of `__consumer_offsets`, and the core.
+    /// Returns a group's partition of `__consumer_offsets` and the core that owns it.
     fn place_of(&self, group: &str) -> Result<(u32, CoreId), Failure> {
         let route = self.route(OFFSETS).ok_or_else(no_offsets)?;
         let partition = partition_of(group, route.places.len() as u32);
@@ -93,7 +92,7 @@ impl<R: Rt> Core<R> {
         Ok((partition, place.core))
     }
 
-    /// Runs `call` next to the coordinator of `group`.
+    /// Runs `call` on the core of the coordinator of `group`.
     async fn with_group<T, F>(
         self: &Rc<Self>,
         group: &str,
@@ -107,8 +106,9 @@ impl<R: Rt> Core<R> {
         self.with_seat(partition, core, call).await
     }
 
-    /// Runs `call` next to the coordinator of a partition of `__consumer_offsets` that lives on this core. What that answers from memory is told once it is certain
-    /// that it still is the coordinator, see [`certain`].
+    /// Runs `call` on `core` with the coordinator of a partition of `__consumer_offsets`.
+    ///
+    /// A response served from memory is returned only after leadership is confirmed; see [`leadership_check`].
     async fn with_seat<T, F>(
         self: &Rc<Self>,
         partition: u32,
@@ -131,7 +131,7 @@ impl<R: Rt> Core<R> {
         .await?
     }
 
-    /// The coordinator of a partition of `__consumer_offsets` that this node answers for, read back if it is new here.
+    /// Returns the coordinator of a partition of `__consumer_offsets` that this node leads, loading it if needed.
     async fn seat(self: &Rc<Self>, partition: u32) -> Result<Held, Failure> {
         let here = self.offsets(partition)?;
         let current = |term| self.coordinators.borrow().get(&partition).filter(|seat| seat.term == term).cloned();
@@ -154,19 +154,19 @@ impl<R: Rt> Core<R> {
         Ok(seat)
     }
 
-    /// Groups that live here.
+    /// Number of consumer groups on this core.
     #[must_use]
     pub fn groups_here(&self) -> usize {
         self.coordinators.borrow().values().map(|seat| seat.coordinator.borrow().groups()).sum()
     }
 
-    /// The most positions that one of the groups here may have.
+    /// Upper bound on the number of committed offsets of any group on this core.
     #[must_use]
     pub fn largest_group_here(&self) -> usize {
         self.coordinators.borrow().values().map(|seat| seat.coordinator.borrow().largest()).max().unwrap_or(0)
     }
 
-    /// A member's sign of life.
+    /// Handles a member's heartbeat.
     pub async fn heartbeat(self: &Rc<Self>, host: String, request: GroupHeartbeat) -> Result<GroupHeartbeatReply, Failure> {
         let group = request.group.clone();
         self.with_group(&group, move |core, held, _| async move {
@@ -175,7 +175,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Keeps positions: synced before the answer.
+    /// Commits offsets and responds once they are durable.
     pub async fn commit_offsets(self: &Rc<Self>, request: CommitOffsets) -> Result<CommitOffsetsReply, Failure> {
         let group = request.group.clone();
         self.with_group(&group, move |core, held, partition| async move {
@@ -187,7 +187,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Writes a commit that was checked just now, and waits until it lasts.
+    /// Appends a just-validated commit and waits until it is durable.
     async fn keep(&self, here: &Partition<R>, held: &Seat, Commit { records, reply }: Commit) -> Result<CommitOffsetsReply, Failure> {
         self.put(here, held, records.clone())?;
         held.coordinator.borrow_mut().written(&records);
@@ -195,7 +195,7 @@ impl<R: Rt> Core<R> {
         Ok(reply)
     }
 
-    /// A group's positions.
+    /// Returns a group's committed offsets.
     pub async fn fetch_offsets(self: &Rc<Self>, request: FetchOffsets) -> Result<FetchOffsetsReply, Failure> {
         let group = request.group.clone();
         self.with_group(&group, move |core, held, partition| async move {
@@ -206,7 +206,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// One group, with where its partitions begin and end.
+    /// Describes a group, including the start and end offsets of its partitions.
     pub async fn describe_group(self: &Rc<Self>, request: DescribeGroup) -> Result<DescribeGroupReply, Failure> {
         let group = request.group.clone();
         let mut reply = self
@@ -246,14 +246,14 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// All groups of all cores, and of all nodes if these are to be asked.
+    /// Lists the groups on all cores, and on all other nodes if `everywhere` is set.
     pub async fn list_groups(self: &Rc<Self>, everywhere: bool) -> Result<ListGroupsReply, Failure> {
         let mut all = ListGroupsReply::default();
         let others = if everywhere { self.cluster.others() } else { Vec::new() };
         for node in others {
             let there: ListGroupsReply = match self.ask_node(node, Kind::ListGroups, &ListGroups {}).await {
                 Ok(there) => there,
-                // What it led is led by others.
+                // Other nodes take over the groups of an unavailable node.
                 Err(failure) if failure.code() == Code::Unavailable => continue,
                 Err(failure) => return Err(failure),
             };
@@ -273,13 +273,13 @@ impl<R: Rt> Core<R> {
         Ok(all)
     }
 
-    /// A partition of `__consumer_offsets` that lives here.
+    /// Returns a partition of `__consumer_offsets` that this core owns.
     fn offsets(&self, partition: u32) -> Result<Rc<Partition<R>>, Failure> {
         let route = self.route(OFFSETS).ok_or_else(no_offsets)?;
         route.places.get(partition as usize).and_then(|p| p.here.clone()).ok_or_else(no_offsets)
     }
 
-    /// Appends records of positions as one batch, without waiting for anything; [`Core::settle`] makes them true.
+    /// Appends coordinator records as one batch without waiting; [`Core::wait_applied`] applies them.
     fn put(&self, here: &Partition<R>, held: &Seat, records: Vec<Record>) -> Result<(), Failure> {
         if records.is_empty() {
             return Ok(());
@@ -287,13 +287,13 @@ impl<R: Rt> Core<R> {
         if here.serves()? != held.term {
             return Err(not_owner(None));
         }
-        // It lasts once the log is committed so far, in the same term.
+        // The batch is durable once the high watermark passes it within the same term.
         let pending = append_records(&self.rt, here, &records)?;
         held.unapplied.borrow_mut().push_back((pending.base_offset, records));
         Ok(())
     }
 
-    /// Waits until all that has been appended so far lasts, and applies it.
+    /// Waits until all records appended so far are committed, and applies them.
     async fn settle(&self, here: &Partition<R>, held: &Seat) -> Result<(), Failure> {
         let Some(last) = held.unapplied.borrow().back().map(|(offset, _)| *offset) else { return Ok(()) };
         loop {
@@ -324,7 +324,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Writes tombstones that nobody waits for.
+    /// Writes tombstones for the offsets of deleted topics; failures are only logged.
     pub(super) async fn forget_positions(self: &Rc<Self>, partition: u32, records: Vec<Record>) {
         if let Err(failure) = self.try_forget_positions(partition, &records).await {
             tracing::warn!(partition, failure = failure.message, "positions of deleted topics stay for now");
@@ -337,14 +337,14 @@ impl<R: Rt> Core<R> {
         for some in records.chunks(RECORDS_PER_BATCH) {
             await_room(&self.rt, &here.log, ROOM_WAIT).await;
             self.settle(&here, &held).await?;
-            // The topic may have come anew under its name, and a position in that: a tombstone would bury it.
+            // The topic may have been recreated and have a new committed offset, which a tombstone would delete.
             let stale = held.coordinator.borrow().still_stale(some);
             self.put(&here, &held, held.not_overtaken(stale))?;
         }
         self.settle(&here, &held).await
     }
 
-    /// Deletes committed offsets that have expired; nobody waits for it.
+    /// Appends tombstones for expired committed offsets without waiting for them to commit.
     fn expire_offsets(&self, partition: u32, held: &Held) {
         let Ok(here) = self.offsets(partition) else { return };
         if let Ok(state) = here.state() {
@@ -361,13 +361,13 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Forgets groups that another node answers for now.
+    /// Unloads coordinators whose leadership term has ended.
     fn leave_seats(&self) {
         let left = |partition: &u32, seat: &mut Held| self.offsets(*partition).is_ok_and(|here| here.serves() == Ok(seat.term));
         self.coordinators.borrow_mut().retain(left);
     }
 
-    /// Takes the seats that are new here: transactions of theirs may wait to be ended.
+    /// Loads the coordinators of newly led partitions, which may have transactions to complete.
     async fn take_seats(self: &Rc<Self>) {
         let places = self.route(OFFSETS).map_or(0, |route| route.places.len() as u32);
         for partition in 0..places {
@@ -382,8 +382,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Writes what has changed in the groups of this core and is not written yet, such as members that have left, and waits until that is committed, for at most `wait`: the
-    /// next coordinator goes on from there. For a node that stops.
+    /// Persists pending group changes, such as departed members, at shutdown so that the next coordinator sees them. Waits at most `wait` for the commit.
     pub async fn write_groups(self: &Rc<Self>, wait: Duration) {
         let held: Vec<(u32, Held)> = self.coordinators.borrow().iter().map(|(n, seat)| (*n, Rc::clone(seat))).collect();
         let until = self.rt.mono() + wait.as_nanos() as u64;
@@ -401,7 +400,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Removes silent members, for as long as the node runs.
+    /// Spawns the periodic task that loads coordinators and expires members, transactions and offsets.
     pub fn watch_groups(self: &Rc<Self>) {
         let core = Rc::clone(self);
         self.rt.spawn("expire members", Share::Serve, async move {

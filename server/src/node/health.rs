@@ -1,4 +1,4 @@
-//! How the cluster is: what a node says of its own replicas, and what that comes to over all nodes.
+//! Cluster health: per-node replica reports and their aggregation.
 
 use super::{Core, disk::fuller};
 use crate::{
@@ -15,24 +15,24 @@ use std::{
     time::Duration,
 };
 
-/// A node that has not answered after this time is taken for down.
+/// A node that does not respond within this time is considered down.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Partitions that are named, of each kind.
+/// Maximum partitions listed per category.
 const NAMED_MAX: usize = 1_000;
-/// A replica that lacks more entries than this is behind.
+/// Maximum lag, in entries, of a replica that counts as in sync.
 pub(super) const BEHIND: u64 = 1_000;
 
-/// How the wanted replicas of a partition are, as its leader sees them.
+/// Health of a partition's target replicas, as seen by its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Copies {
-    /// One is missing, silent or far behind.
+    /// Whether a replica is missing, unresponsive or lagging.
     pub(super) lacking: bool,
-    /// Entries that the slowest lacks.
+    /// Lag of the slowest replica, in entries.
     pub(super) lag_entries: u64,
 }
 
 impl<R: Rt> Core<R> {
-    /// What this node leads, and how the replicas of that are.
+    /// Reports the partitions that this node leads and the health of their replicas.
     pub async fn report_node(self: &Rc<Self>) -> Result<NodeReportReply, Failure> {
         let mut all = NodeReportReply::default();
         for core in self.core_ids() {
@@ -74,7 +74,7 @@ impl<R: Rt> Core<R> {
         report
     }
 
-    /// How the wanted replicas of a partition are that this core leads; nothing where it has no replicas.
+    /// Returns the health of the target replicas of a partition led by this core; `None` if it is unreplicated.
     pub(super) fn copies(&self, partition: &Partition) -> Option<Copies> {
         let (driver, wanted) = (self.drivers.get(&partition.home)?, &partition.replicas.as_ref()?.wanted);
         let matched = |id| driver.matched_by(partition.group, id).map(|index| index.0);
@@ -91,7 +91,7 @@ impl<R: Rt> Core<R> {
         Some(copies)
     }
 
-    /// What nodes lead that do not answer this one, but are heard by another that does: only the link to them is cut.
+    /// Returns the groups led by nodes that this node cannot reach but a responding peer can, meaning that only the link is down.
     async fn leads_of_unreachable(
         self: &Rc<Self>,
         nodes: &[(u64, NodeInfo)],
@@ -117,7 +117,7 @@ impl<R: Rt> Core<R> {
         relayed
     }
 
-    /// How the cluster is, as far as its nodes say.
+    /// Aggregates cluster health from the reports of all nodes.
     pub async fn describe_cluster(self: &Rc<Self>) -> Result<DescribeClusterReply, Failure> {
         let me = self.identity.node_id;
         let nodes: Vec<_> = self.catalog.borrow().nodes().map(|(id, node)| (id, to_wire(id, node))).collect();

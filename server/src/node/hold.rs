@@ -1,5 +1,6 @@
-//! Batches that come while the leadership of their group is handed over: they wait for that moment, in order, and are then appended, or their senders told who leads
-//! and where. Nothing else waits behind them.
+//! Appends queued during a leadership transfer.
+//!
+//! Batches wait in order until the transfer ends. They are then appended, or rejected with the new leader's address. Other partitions are not blocked.
 
 use super::{
     core::Core,
@@ -12,12 +13,12 @@ use millpond_wire::messages::{Code, Failure};
 use std::{cell::RefCell, collections::VecDeque, rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
-/// Batches wait no longer: longer than a leadership is tried to be handed over.
+/// Maximum time batches are queued; longer than the leadership transfer timeout.
 const HOLD_MAX: Duration = Duration::from_millis(500);
-/// One that comes to nothing is not told of: it is looked for so often.
+/// Poll interval for detecting a failed transfer, which sends no notification.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Batches that wait, by group. Their memory is that of batches that hop.
+/// Queued batches by group, charged to the forwarding pool.
 pub(super) type Holding = RefCell<FxHashMap<GroupId, VecDeque<Hop>>>;
 
 impl<R: Rt> Core<R> {
@@ -26,7 +27,7 @@ impl<R: Rt> Core<R> {
         partition.hands_over() || self.holding.borrow().contains_key(&partition.group)
     }
 
-    /// Keeps a batch that came straight here.
+    /// Queues a batch that was received on this core.
     pub(super) async fn hold_here(
         self: &Rc<Self>,
         partition: &Rc<Partition<R>>,
@@ -39,7 +40,7 @@ impl<R: Rt> Core<R> {
         Outcome::There(answered)
     }
 
-    /// Keeps a batch until it is known who leads.
+    /// Queues a batch until the leadership transfer ends.
     pub(super) fn hold(self: &Rc<Self>, partition: Rc<Partition<R>>, hop: Hop) {
         let mut holding = self.holding.borrow_mut();
         let waiting = holding.entry(partition.group).or_default();
@@ -53,7 +54,7 @@ impl<R: Rt> Core<R> {
             while partition.hands_over() && core.rt.mono() < until {
                 let waiter = Rc::new(Notify::new());
                 partition.wait_on(&waiter);
-                // Not to hear of anything is fine: it looks again.
+                // A timeout only triggers the next check.
                 let _ = timeout(&core.rt, LOOK, waiter.notified()).await;
             }
             let waiting = core.holding.borrow_mut().remove(&partition.group).unwrap_or_default();
@@ -63,7 +64,7 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    /// Says of a refusal that names who answers for a group where that is: the core that owns it there.
+    /// Adds the address of the leader's owning core to a `NotOwner` failure that names the leader.
     pub(super) fn told_where(&self, failure: Failure, group: GroupId) -> Failure {
         if failure.code() != Code::NotOwner || failure.node_id == 0 {
             return failure;

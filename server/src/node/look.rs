@@ -1,4 +1,4 @@
-//! Look-ups at the owners of partitions: where they begin and end, offsets by time, and deleting the oldest records.
+//! Operations run on a partition's owning core: start and end offsets, offset lookup by timestamp, and record deletion.
 
 use super::{
     core::Core,
@@ -16,10 +16,10 @@ use millpond_wire::messages::{
 };
 use std::{collections::BTreeMap, future::Future, rc::Rc};
 
-/// Where a partition stands.
+/// Offset range and size of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// First offset still there.
+    /// Log start offset.
     pub start: u64,
     /// Offset after the last committed record.
     pub end: u64,
@@ -38,8 +38,7 @@ impl<R: Rt> Core<R> {
         Ok((place.core, place.group))
     }
 
-    /// Runs `call` with each of these groups on the cores that own them, one call per core. Answers come with the numbers of
-    /// their questions.
+    /// Runs `call` for each group on its owning core, with one mesh call per core. Each result carries the index of its query.
     async fn at_owners<Q, T, F>(
         self: &Rc<Self>,
         asked: impl IntoIterator<Item = (usize, CoreId, GroupId, Q)>,
@@ -78,7 +77,7 @@ impl<R: Rt> Core<R> {
         answers
     }
 
-    /// Runs `call` with each of these partitions of this node, on the cores that own them. Answers come in the order of the questions.
+    /// Runs `call` for each local partition on its owning core. Results are in query order.
     pub(super) async fn at_partitions<'a, Q, T, F>(
         self: &Rc<Self>,
         questions: impl IntoIterator<Item = (&'a str, u32, Q)>,
@@ -105,7 +104,7 @@ impl<R: Rt> Core<R> {
         answers
     }
 
-    /// Where partitions stand, wherever they live.
+    /// Returns the bounds of partitions on any core of this node.
     pub async fn bounds_of(self: &Rc<Self>, partitions: &[(&str, u32)]) -> Vec<Result<Bounds, Failure>> {
         let look = |partition: Rc<Partition<R>>, ()| async move {
             let state = partition.state()?;
@@ -114,8 +113,7 @@ impl<R: Rt> Core<R> {
         self.at_partitions(partitions.iter().map(|(topic, partition)| (*topic, *partition, ())), look).await
     }
 
-    /// For partitions that this node leads: the node of this rack where a client may read from its position instead, since a replica there responds and is not far
-    /// behind.
+    /// Returns the preferred read replica in `rack` for partitions that this node leads: a responsive, in-sync replica that can serve the given offset.
     pub async fn readable_in(self: &Rc<Self>, rack: &str, partitions: &[(&str, u32, Offset)]) -> Vec<Option<NodeId>> {
         let mut asked = Vec::new();
         for (number, (topic, partition, from)) in partitions.iter().enumerate() {
@@ -130,14 +128,14 @@ impl<R: Rt> Core<R> {
         let look =
             |partition: Rc<Partition<R>>, (there, from): (Vec<Replica>, Offset)| async move { Ok(partition.readable_at(&there, from)) };
         let mut found = vec![None; partitions.len()];
-        // A core that does not answer any more sends nobody elsewhere.
+        // A stopped core yields no preferred replica.
         for (number, answer) in self.at_owners(asked, look).await {
             found[number] = answer.ok().flatten();
         }
         found
     }
 
-    /// Bytes on disk of each partition, or replica of one, that lives on this node; a core that does not answer any more tells nothing.
+    /// Returns the bytes on disk of each local partition or replica. Stopped cores are skipped.
     pub async fn sizes_here(self: &Rc<Self>) -> BTreeMap<GroupId, u64> {
         let mut sizes = BTreeMap::new();
         for core in self.core_ids() {
@@ -150,7 +148,7 @@ impl<R: Rt> Core<R> {
         sizes
     }
 
-    /// Fills in where the partitions of some topics stand; a partition whose owner does not know is left as it is.
+    /// Fills in the offsets and sizes of the topics' partitions; those whose lookup fails are left unchanged.
     pub async fn fill_bounds(self: &Rc<Self>, topics: &mut [TopicInfo]) {
         let partitions: Vec<(String, u32)> =
             topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.name.clone(), p.partition))).collect();
@@ -163,7 +161,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Offsets by time; those of partitions that other nodes answer for are asked there, if these are to be asked.
+    /// Looks up offsets by timestamp. With `everywhere`, lookups for partitions led by other nodes are forwarded.
     pub async fn list_offsets(self: &Rc<Self>, request: ListOffsets, everywhere: bool) -> Result<ListOffsetsReply, Failure> {
         let mut reply = self.list_offsets_here(&request).await;
         if !everywhere {
@@ -201,8 +199,7 @@ impl<R: Rt> Core<R> {
         ListOffsetsReply { results: self.at_partitions(asked, look).await.into_iter().map(told).collect() }
     }
 
-    /// Waits until the end offsets of partitions include what was acknowledged by their leaders alone before the call. What is acknowledged later is not waited for,
-    /// however many partitions there are.
+    /// Waits until the partitions' high watermarks cover the `acks=1` writes acknowledged before the call. Later writes are not awaited, however many partitions there are.
     async fn wait_acknowledged(self: &Rc<Self>, request: &ListOffsets) {
         let until = self.rt.mono() + VISIBLE_WAIT.as_nanos() as u64;
         let partitions = || request.partitions.iter().map(|asked| (&*asked.topic, asked.partition));
@@ -216,7 +213,7 @@ impl<R: Rt> Core<R> {
         self.at_partitions(ahead, wait).await;
     }
 
-    /// Where epochs end of partitions that this node leads: each by topic, partition, epoch, and the leader's epoch as whoever asks knows it.
+    /// Returns the end offsets of leader epochs in partitions that this node leads. Each query holds topic, partition, epoch and the client's current leader epoch.
     pub async fn epoch_ends(self: &Rc<Self>, asked: &[(&str, u32, i32, Option<i32>)]) -> Vec<Result<Option<EpochEnd>, Failure>> {
         let asked = asked.iter().map(|(topic, partition, epoch, known)| (*topic, *partition, (*epoch, *known)));
         self.at_partitions(asked, |partition: Rc<Partition<R>>, (epoch, known)| async move { partition.epoch_end(epoch, known).await })

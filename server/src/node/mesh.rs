@@ -1,8 +1,6 @@
 //! Calls between cores: bounded queues of owned messages, one per core.
 //!
-//! A call runs as a task of its own on the core that is called, to its end, whether or not somebody still waits for it:
-//! changes of state are never abandoned half way. Batches to append are no such tasks: they are appended in the order in which they
-//! came (see [`super::produce`]).
+//! A call runs to completion as its own task on the target core, even if the caller stops waiting, so state changes are never left half done. Forwarded batches are not tasks: they are appended in arrival order (see [`super::produce`]).
 
 use super::{core::Core, produce::Hop};
 use millpond_runtime::{CoreId, Rt, Share, mailbox::Receiver};
@@ -10,22 +8,22 @@ use millpond_wire::messages::{Code, Failure};
 use std::{future::Future, pin::Pin, rc::Rc};
 use tokio::sync::oneshot;
 
-/// Calls that wait for a core at most; callers wait for room.
+/// Maximum queued calls per core; further callers wait.
 pub const DEPTH: usize = 1024;
-/// Calls taken in one turn.
+/// Calls dequeued between yields.
 const TURN: usize = 64;
 
 type Job<R> = Box<dyn FnOnce(Rc<Core<R>>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// What one core asks of another.
+/// A request from one core to another.
 pub enum Call<R: Rt> {
-    /// Run this next to what the core owns.
+    /// Run a job on the target core.
     Run(Job<R>),
     /// Append a batch.
     Append(Hop),
 }
 
-/// The other core did not answer: the node is stopping.
+/// The target core did not respond because the node is stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node stopped while the request was under way")]
 pub struct Lost;
@@ -37,7 +35,7 @@ impl From<Lost> for Failure {
 }
 
 impl<R: Rt> Core<R> {
-    /// Runs `call` on a core, this one included, and waits for its answer. It runs to its end even if the waiting is given up.
+    /// Runs `call` on any core and waits for its result. The call runs to completion even if this future is dropped.
     pub async fn at<T, F>(self: &Rc<Self>, core: CoreId, call: impl FnOnce(Rc<Self>) -> F + Send + 'static) -> Result<T, Lost>
     where
         T: Send + 'static,
@@ -45,14 +43,14 @@ impl<R: Rt> Core<R> {
     {
         let (answer, answered) = oneshot::channel();
         let job = move |core| async move {
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = answer.send(call(core).await);
         };
         self.send(core, job).await?;
         answered.await.map_err(|_| Lost)
     }
 
-    /// The same for a call that only waits and looks: it ends early when nobody waits for it any more.
+    /// Runs a read-only `call` on any core, cancelling it if this future is dropped.
     pub async fn watch_at<T, F>(self: &Rc<Self>, core: CoreId, call: impl FnOnce(Rc<Self>) -> F + Send + 'static) -> Result<T, Lost>
     where
         T: Send + 'static,
@@ -85,7 +83,7 @@ impl<R: Rt> Core<R> {
         self.mesh[usize::from(core.0)].send(call).await.map_err(|_| Lost)
     }
 
-    /// Answers what other cores ask for, for as long as there are any.
+    /// Spawns the task that serves calls from other cores until all senders are dropped.
     pub fn answer_calls(self: &Rc<Self>, mut calls: Receiver<Call<R>>) {
         let core = Rc::clone(self);
         self.rt.spawn("mesh", Share::Serve, async move {

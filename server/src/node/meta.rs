@@ -1,6 +1,6 @@
-//! Changes of the catalog. They happen on core 0 of the node that leads the meta group (or is alone), one after the other: planned, appended to `__meta` as one
-//! batch, and applied once that lasts; the answer comes after all cores of that node have. Every node follows `__meta`, record by record, and so does this one. A
-//! crash in between is made good at the next start.
+//! Catalog changes.
+//!
+//! Changes are serialized on core 0 of the node that leads the meta group, or of a single node. Each is planned, appended to `__meta` as one batch and applied once durable. The response is sent after all cores of that node have applied it. Every node, including the leader, applies `__meta` record by record. Startup completes a change that a crash interrupted.
 
 use super::{
     await_room,
@@ -26,12 +26,12 @@ use millpond_wire::messages::{
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
-/// Producer ids reserved at a time: what a crash leaves unused is lost, and there are 2^63.
+/// Producer ids reserved at a time. Unused ids are lost in a crash, which is harmless with 2^63 of them.
 const PRODUCER_IDS: u64 = 1_000;
-/// Bits of a producer id that cannot be guessed: a client that writes by the id of another producer uses up its sequence numbers, or fences it.
+/// Unguessable bits of a producer id. A client that guessed another producer's id could consume its sequence numbers or fence it.
 const PRODUCER_ID_SECRET_BITS: u32 = 24;
 
-/// After the log had no room to note how far the catalog is committed it is tried again this much later.
+/// Retry delay when the log has no capacity to persist the catalog's commit index.
 const KEEP_AGAIN: Duration = Duration::from_millis(20);
 
 /// A change of the catalog.
@@ -45,38 +45,38 @@ pub enum Change {
     Delete(DeleteTopic),
     /// Set a quota.
     Quota(AlterQuota),
-    /// Change what is kept of a user.
+    /// Alter a user's credentials.
     User(AlterUser),
-    /// Add and take away ACLs.
+    /// Add and remove ACLs.
     Acls(AlterAcls),
-    /// A node joins, or is elsewhere: its id, if it has one.
+    /// Register a new node, or update the address of the node with the given id.
     Node(Option<u64>, Node),
-    /// A node joins in the place of another one, which is lost.
+    /// Register a node as the replacement of a lost one.
     Replace(u64, Node),
-    /// What a node is to do.
+    /// Set a node's state.
     NodeState(u64, NodeState),
-    /// A node is gone.
+    /// Remove a node.
     NodeGone(u64),
-    /// Groups have these replicas now.
+    /// Record the current replicas of groups.
     Moved(Vec<(GroupId, Vec<Replica>)>),
-    /// These replicas take no part any more, and are to be made anew.
+    /// Rebuild failed replicas.
     Renew(Vec<(GroupId, Replica)>),
-    /// The catalog is to want what it should.
+    /// Repair the target replica assignments.
     Heal,
-    /// Replicas and leaders are to be spread evenly; or only said where they would go.
+    /// Spread replicas and leaders evenly; `true` for a dry run.
     Rebalance(bool),
 }
 
-/// What a change has come to.
+/// Result of a catalog change.
 #[derive(Clone, Debug, Default)]
 pub struct Changed {
-    /// The topic as it is now, if the change is of one and it still exists.
+    /// The affected topic after the change, if it still exists.
     pub topic: Option<Topic>,
     /// Whether anything changed.
     pub changed: bool,
-    /// The node that the change is of, or 0.
+    /// The affected node, or 0.
     pub node: u64,
-    /// What moves.
+    /// The moves of a rebalance.
     pub moves: Option<RebalanceReply>,
 }
 
@@ -84,7 +84,7 @@ fn internal(what: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Internal, what.to_string(), "see the server's log")
 }
 
-/// Appends `records` to a partition of the system as one batch, and gives what to wait for. Refused where there is no room.
+/// Appends `records` to an internal partition as one batch and returns the pending append. Fails if the log has no capacity.
 pub(super) fn append_records<R: Rt>(rt: &R, partition: &Partition<R>, records: &[Record]) -> Result<Pending, Failure> {
     let now_ms = rt.wall_ms();
     let mut builder = Builder::new(Compression::None, 1024);
@@ -109,7 +109,7 @@ impl<R: Rt> Core<R> {
         let planned = self.plan(&change, &mut done).map_err(|e| e.failure());
         let dry = matches!(&change, Change::Create(CreateTopic { dry_run: true, .. }) | Change::Rebalance(true));
         if dry || !planned.as_ref().is_ok_and(Plan::changes) {
-            // Nothing is written that would show whether another node leads the meta group, and knows better.
+            // No write will detect a newer leader of the meta group, so confirm leadership explicitly.
             self.meta()?.confirm_in(term).await?;
         }
         let plan = planned?;
@@ -121,7 +121,7 @@ impl<R: Rt> Core<R> {
         }
         (done.topic, done.changed) = (plan.topic.clone(), plan.changes());
         if let (Change::Create(asked), Some(topic)) = (&change, &plan.topic) {
-            // It was made by the same request before, whose answer was not heard.
+            // An earlier attempt of this request may have created the topic and lost its response.
             done.changed |= topic.is_by(asked.attempt) && !asked.dry_run;
         }
         if !dry {
@@ -130,7 +130,7 @@ impl<R: Rt> Core<R> {
         Ok(done)
     }
 
-    /// Whether changes can be planned here, and in which term: this node leads the meta group, and its catalog is what that has come to.
+    /// Checks that this node leads the meta group and waits until its catalog is up to date. Returns the term in which changes can be planned.
     pub async fn know_all(self: &Rc<Self>) -> Result<Term, Failure> {
         let meta = self.meta()?;
         let term = meta.serves()?;
@@ -183,7 +183,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Writes a plan that was made in a term, and returns when all cores here follow it. The caller has the turn.
+    /// Commits a plan made in `term` and waits until all local cores have applied it. The caller must hold `meta_lock`.
     pub async fn commit_plan(self: &Rc<Self>, plan: Plan, term: Term) -> Result<(), Failure> {
         if !plan.changes() {
             return Ok(());
@@ -192,11 +192,11 @@ impl<R: Rt> Core<R> {
         if matches!(self.shared.stage(), Stage::Serving { .. }) {
             await_room(&self.rt, &meta.log, ROOM_WAIT).await;
         } else if !meta.log.room() {
-            // A start on a full disk makes room, and needs this change to go on.
+            // Startup on a full disk frees space and cannot proceed without this change.
             let _ = timeout(&self.rt, ROOM_WAIT, meta.log.wait_room()).await;
         }
         if meta.serves()? != term {
-            // Others may have changed what it was made from.
+            // Another leader may have changed the catalog since the plan was made.
             return Err(not_owner(None));
         }
         let mut pending = append_records(&self.rt, &meta, &plan.records)?;
@@ -204,7 +204,7 @@ impl<R: Rt> Core<R> {
         self.followed(pending.base_offset.plus(1)).await
     }
 
-    /// Waits until the catalog here has come to what its log has before this offset; on core 0.
+    /// Waits until the metadata log is applied up to `offset`, exclusive. Core 0 only.
     async fn followed(&self, offset: Offset) -> Result<(), Failure> {
         loop {
             let mut followed = std::pin::pin!(self.meta_followed.notified());
@@ -219,7 +219,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Waits until the catalog here has come to all that was acknowledged anywhere before the call; from any core.
+    /// Waits until the local catalog includes every change acknowledged by any node before the call. Callable from any core.
     pub async fn catch_up(self: &Rc<Self>) -> Result<(), Failure> {
         self.at(CoreId(0), |core| async move {
             let meta = core.meta()?;
@@ -234,13 +234,13 @@ impl<R: Rt> Core<R> {
         .await?
     }
 
-    /// The catalog here is what its log has up to this offset: from there on all cores follow it; on core 0.
+    /// Starts applying the metadata log from `end`, up to which the catalog was loaded. Core 0 only.
     pub fn meta_begins(self: &Rc<Self>, end: Offset) {
         self.meta_next.set(end);
         self.follow_meta();
     }
 
-    /// Has all cores here follow the catalog, for as long as the node runs; on core 0.
+    /// Spawns the task that applies committed metadata on all local cores. Core 0 only.
     fn follow_meta(self: &Rc<Self>) {
         let core = Rc::clone(self);
         self.rt.spawn("follow the catalog", Share::Serve, async move {
@@ -260,7 +260,7 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    /// Has a later start find the catalog as far committed as it is now. False if the node stops, or the catalog's replica takes no part any more.
+    /// Persists the metadata log's commit index for the next startup. Returns false if the node is stopping or the catalog's replica has failed.
     async fn keep_meta(&self) -> bool {
         let Some((driver, meta)) = self.drivers.get(&Home(0)).zip(self.partition(META_GROUP)) else { return true };
         while meta.log.is_replica(META_GROUP) {
@@ -268,14 +268,14 @@ impl<R: Rt> Core<R> {
                 Ok(()) => return true,
                 Err(LogError::Stopped { .. }) => return false,
                 Err(_) if self.stopping.get() || driver.broken(META_GROUP).is_some() => return false,
-                // The change is decided: it waits for room, or for a replica that begins anew, as long as it takes.
+                // The change is already committed: retry until there is capacity or the replica has restarted.
                 Err(_) => self.rt.sleep(KEEP_AGAIN).await,
             }
         }
         true
     }
 
-    /// A snapshot took the place of the catalog's log: what was deleted meanwhile left no trace in it, so all of it is read, and what it does not know goes.
+    /// Reloads the whole catalog after a snapshot has replaced its log. Snapshots carry no deletions, so groups that the new catalog lacks are dropped.
     async fn begin_anew(self: &Rc<Self>, meta: &Partition<R>) {
         let mut catalog = Catalog::new();
         let read = load::keyed(&self.rt, &meta.log, META_GROUP, |key, value| catalog.apply(key, value).map(drop)).await;
@@ -322,7 +322,7 @@ impl<R: Rt> Core<R> {
                 None => {}
             }
         }
-        // What is done now may be that logs go: a start must not find a catalog that still has them, and make them anew.
+        // Applying may drop logs. A restart must not load an older catalog and recreate them.
         if !self.keep_meta().await {
             return;
         }
@@ -343,7 +343,7 @@ impl<R: Rt> Core<R> {
         self.meta_followed.notify_waiters();
     }
 
-    /// A core that cannot follow the catalog must not serve.
+    /// Halts the node: a core that cannot apply metadata must not serve.
     fn refuse_to_go_on(&self, error: &FollowError) {
         self.rt.halt(&format!("core {} cannot follow the catalog: {error}", self.id()));
     }

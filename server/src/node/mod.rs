@@ -1,16 +1,31 @@
-//! What a core does for whoever asks: the partitions that live on it, and a copy of what all cores know.
+//! Request handling on a core: the partitions it owns and its copy of the cluster metadata.
 //!
-//! Generic over the door ([`millpond_runtime::Rt`]), so that the same code serves in production and in the simulator. A core
-//! owns the journal homes `core-NN` with `NN % cores == its number`, and with them the partitions that live there; whoever
-//! needs something of another core calls over the mesh ([`Core::at`]). Core 0 alone changes the catalog; all others apply
-//! what it has synced.
+//! The code is generic over the runtime trait ([`millpond_runtime::Rt`]), so it runs both in production and in the simulator. A core owns the log directories `core-NN` for which `NN % cores` is its number, and their partitions. Other cores are reached over the mesh ([`Core::at`]). Only core 0 changes the catalog; the others apply what it has synced.
 //!
-//! In reading order: [`config`] what a node is asked to be · [`budget`] memory of requests under way · [`shared`] what its cores and the control thread tell each
-//! other, `told` how they wait for it · [`core`] a core · [`mesh`] calls between cores · [`partition`] a partition at its owner · [`produce`] appends,
-//! wherever the partition lives · `hold` what comes while leadership is handed over · [`read`] fetches · [`look`] look-ups · [`follow`] a core follows the catalog · [`meta`] changes of
-//! the catalog · [`groups`] consumer groups · [`cluster`] the other nodes, and who leads what · [`addresses`] their addresses by name · [`remote`] asking another node · [`steer`] replicas
-//! become what the catalog wants · `renew` rebuilds damaged replicas · `starts` has replicas begin where their leader does · [`health`] how the cluster is · `disk` space on its disks · [`clock`] the time that nodes agree on · [`census`] what is counted of it for
-//! the metrics.
+//! - [`config`]: node configuration
+//! - [`budget`]: memory pools for in-flight requests
+//! - [`shared`]: state shared by the cores and the control thread
+//! - `watch`: waiting for changes of that state
+//! - [`core`]: per-core state
+//! - [`mesh`]: calls between cores
+//! - [`partition`]: a partition on its owning core
+//! - [`produce`]: appends
+//! - `transfer_queue`: appends queued during a leadership transfer
+//! - [`read`]: fetches
+//! - [`offset_lookup`]: offset lookups
+//! - [`apply_metadata`]: applying catalog changes on a core
+//! - [`meta`]: making catalog changes
+//! - [`groups`]: consumer groups
+//! - [`cluster`]: peers and the leader cache
+//! - [`addresses`]: peer addresses by host name
+//! - [`remote`]: requests to other nodes
+//! - [`reconcile`]: reconciling replicas with the catalog
+//! - `rebuild`: rebuilding damaged replicas
+//! - `start_offsets`: propagating the leader's log start offset
+//! - [`health`]: cluster health
+//! - `disk`: disk space
+//! - [`clock`]: cluster time
+//! - [`replica_stats`]: replica statistics for metrics
 
 pub mod addresses;
 pub mod budget;
@@ -47,7 +62,7 @@ use millpond_runtime::{NodeId, Rt, rt::timeout};
 use millpond_wire::messages::{Code, Failure};
 use std::time::Duration;
 
-/// What a client is told of an error of the log.
+/// Maps a log error to the failure returned to clients.
 #[must_use]
 pub fn failure_of(error: &LogError) -> Failure {
     let (code, retry_ms) = match error {
@@ -59,7 +74,7 @@ pub fn failure_of(error: &LogError) -> Failure {
         LogError::Full { .. } => (Code::Overloaded, 50),
         LogError::Corrupt { .. } => (Code::Corrupt, 0),
         LogError::Stopped { .. } => (Code::MaybeDone, 500),
-        // It was alone a moment ago.
+        // The partition has just changed from unreplicated to replicated.
         LogError::Replica { .. } => (Code::NotOwner, 20),
         // Another replica leads soon.
         LogError::Damaged { .. } => (Code::NotOwner, 50),
@@ -69,13 +84,13 @@ pub fn failure_of(error: &LogError) -> Failure {
     Failure::new(code, error.to_string(), error.advice()).retry_after(retry_ms)
 }
 
-/// Whether whoever is told of a failure takes it for final: nothing is to be waited for, and nobody else to be asked.
+/// Whether clients treat a failure as final: it has no retry delay and is not a redirect.
 #[must_use]
 pub fn is_final(failure: &Failure) -> bool {
     failure.retry_after_ms == 0 && failure.code() != Code::NotOwner
 }
 
-/// The answer where another node answers, if anybody does for the moment.
+/// Builds a `NotOwner` failure that names the leader, if there is one.
 #[must_use]
 pub fn not_owner(node: Option<NodeId>) -> Failure {
     let (message, retry_ms) = match node {
@@ -90,14 +105,14 @@ pub fn not_owner(node: Option<NodeId>) -> Failure {
     Failure { node_id, ..Failure::new(Code::NotOwner, message, advice).retry_after(retry_ms) }
 }
 
-/// The answer of a node that has just started.
+/// Builds the failure returned while a node is catching up on metadata.
 #[must_use]
 pub fn learning() -> Failure {
     let message = "this node does not know yet what its cluster knows";
     Failure::new(Code::Unavailable, message, "retry, or ask another node").retry_after(200)
 }
 
-/// The answer for a partition that is not there.
+/// Builds the failure for a partition that does not exist.
 #[must_use]
 pub fn unknown_partition(topic: &str, partition: u32) -> Failure {
     let shown: String = topic.chars().take(80).collect();
@@ -108,13 +123,12 @@ pub fn unknown_partition(topic: &str, partition: u32) -> Failure {
     )
 }
 
-/// How long a request waits for room on a full disk: it is unlikely to have room soon, and the client should know at once. Not zero, so that tasks of the node that retry
-/// do so at a bounded rate.
+/// How long a request waits for capacity on a full disk. Short, because space is unlikely to appear soon; not zero, to bound the retry rate of internal tasks.
 const FULL_DISK_WAIT: Duration = Duration::from_millis(200);
-/// How often a request that waits for room checks whether the disk has become full.
+/// Interval between disk-full checks while waiting for capacity.
 const ROOM_CHECK: Duration = Duration::from_millis(500);
 
-/// Waits for room in a log, at most for `wait`, and only briefly if the disk is full. A log without room then refuses the append itself, with the reason.
+/// Waits up to `wait` for capacity in a log, and only briefly if the disk is full. If there is still none, the following append fails with the reason.
 pub(crate) async fn await_room<R: Rt>(rt: &R, log: &millpond_log::Log<R>, wait: Duration) {
     let until = rt.mono() + wait.as_nanos() as u64;
     while !log.room() && rt.mono() < until {

@@ -1,22 +1,21 @@
-//! Whether a new replica has enough of its group's log to vote.
+//! Learner promotion: decides when a new replica has caught up enough to vote.
 //!
-//! It must lack few entries, and none that was applied two looks ago: entries may be large, and a short log has few. Whoever votes with half of the log missing
-//! holds up every commit that needs its vote until it has the rest (Ongaro's thesis, 4.2.1, which counts rounds of catching up for the same end).
+//! The learner must lag by few entries and must have every entry that was applied two rounds ago. An entry count alone is not enough, because entries may be large and a short log has few. A lagging voter blocks every commit that needs its vote until it catches up (Ongaro's thesis, 4.2.1, counts catch-up rounds for the same reason).
 
 use millpond_runtime::{GroupId, Index};
 use std::collections::{BTreeMap, VecDeque};
 
-/// So many entries may be missing.
+/// Maximum lag of a learner at promotion, in entries.
 const ENTRIES: u64 = 1_000;
-/// This look, and those before it up to the one whose entries it must have: a round trip between regions may take that long.
+/// Rounds remembered, including the current one. The window allows for a round trip between regions.
 const LOOKS: usize = 3;
 
-/// Up to where the logs of groups that change were applied, at the last looks at them.
+/// Applied indexes in recent rounds, for each group that is being reconfigured.
 #[derive(Default)]
 pub(super) struct Near(BTreeMap<GroupId, VecDeque<Index>>);
 
 impl Near {
-    /// A look at a group whose log is applied up to there: the entry that a replica must have to vote.
+    /// Records a group's applied index for this round and returns the index that a learner must reach to vote.
     pub(super) fn look(&mut self, group: GroupId, applied: Index) -> Index {
         let looks = self.0.entry(group).or_default();
         looks.push_back(applied);
@@ -27,7 +26,7 @@ impl Near {
         of_then.max(Index((applied.0 + 1).saturating_sub(ENTRIES))).max(Index(1))
     }
 
-    /// Forgets groups that nobody looks at any more.
+    /// Drops the groups for which `kept` returns false.
     pub(super) fn keep(&mut self, kept: impl Fn(GroupId) -> bool) {
         self.0.retain(|group, _| kept(*group));
     }
@@ -40,7 +39,7 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     #[test]
-    fn who_has_nothing_of_a_short_log_is_not_near() {
+    fn learner_needs_all_of_a_short_idle_log() {
         let mut near = Near::default();
         for _ in 0..100 {
             assert_eq!(near.look(GROUP, Index(400)), Index(400), "nothing is written: all of it is to be had");
@@ -49,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_two_looks_ago_is_enough_but_for_too_many_entries() {
+    fn target_trails_by_two_rounds_within_the_lag_limit() {
         let mut near = Near::default();
         let looks: Vec<u64> = (0..30).map(|look| near.look(GROUP, Index(100 + 50 * look)).0).collect();
         assert_eq!(looks[..3], [100; 3]);

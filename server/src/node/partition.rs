@@ -1,4 +1,4 @@
-//! A partition at its owner: appending, reading, looking up, and who waits for it to grow.
+//! A partition on its owning core: appends, reads, offset lookups and waiting readers.
 
 use super::{failure_of, health::BEHIND, not_owner, produce::check_length};
 use crate::catalog::{Replica, TopicSettings};
@@ -15,35 +15,35 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How long one waits for what others have appended before it looks whether this node still answers.
+/// Interval between leadership checks while waiting for the high watermark.
 const LASTS_LOOK: Duration = Duration::from_millis(50);
-/// Longest that readers wait for records that were acknowledged by the leader alone and are not committed yet.
+/// Maximum time readers wait for records that were acknowledged with `acks=1` and are not committed yet.
 pub const VISIBLE_WAIT: Duration = Duration::from_secs(5);
-/// Below this many who wait, those who have gone are not looked for.
+/// Minimum length of the waiter list at which dropped waiters are pruned.
 const WAITING_SWEPT: usize = 16;
 
-/// See the module.
+/// A local partition, either unreplicated or one replica of a Raft group.
 pub struct Partition<R: Rt> {
     /// Its log.
     pub group: GroupId,
-    /// The journal it lives in.
+    /// The log that stores the partition.
     pub log: Log<R>,
-    /// What drives its replica, if it is one.
+    /// Raft driver, used if the partition is replicated.
     driver: Driver<R>,
     replica: Cell<bool>,
     message_bytes_max: Cell<usize>,
     append_time: Cell<bool>,
-    /// The end of what was acknowledged by the leader alone (`acks=1`), which may be ahead of the high watermark.
+    /// End offset of the records acknowledged with `acks=1`; may exceed the high watermark.
     acknowledged: Cell<Offset>,
     waiting: RefCell<Vec<Weak<Notify>>>,
 }
 
-/// What an append waits for.
+/// The condition that makes an append durable.
 #[derive(Debug)]
 pub enum Lasts {
-    /// A place in the journal, where the log is alone.
+    /// Unreplicated: the journal is synced up to this position.
     Synced(Lsn),
-    /// A quorum of the replicas.
+    /// Replicated: a quorum has committed the proposal.
     Committed(Proposed),
 }
 
@@ -52,9 +52,9 @@ pub enum Lasts {
 pub struct Pending {
     /// Offset of the first record.
     pub base_offset: Offset,
-    /// To be awaited before the answer.
+    /// Condition to await before acknowledging.
     pub lasts: Lasts,
-    /// It had been appended before.
+    /// Whether the batch duplicates an earlier append.
     pub duplicate: bool,
     /// The server's time where the topic stamps on append, else -1.
     pub append_time_ms: i64,
@@ -63,7 +63,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Whether [`Pending::settle`] would not wait.
+    /// Whether [`Pending::wait_durable`] would return immediately.
     #[must_use]
     pub fn is_ready<R: Rt>(&self, log: &Log<R>) -> bool {
         match &self.lasts {
@@ -72,7 +72,7 @@ impl Pending {
         }
     }
 
-    /// Waits until it lasts, in this log and wherever else it has to.
+    /// Waits until the append is synced or, if replicated, committed.
     pub async fn settle<R: Rt>(&mut self, log: &Log<R>) -> Result<(), Failure> {
         match &mut self.lasts {
             Lasts::Synced(lsn) => log.synced(*lsn).await.map_err(|e| failure_of(&e)),
@@ -83,7 +83,7 @@ impl Pending {
         }
     }
 
-    /// What the producer is told of one that is ready.
+    /// Returns the outcome of an append that is ready.
     pub fn outcome(mut self) -> Result<ProduceResult, Failure> {
         if let Lasts::Committed(proposed) = &mut self.lasts {
             proposed.outcome().map_err(|lost| {
@@ -94,7 +94,7 @@ impl Pending {
         Ok(self.result())
     }
 
-    /// What the producer is told once it lasts.
+    /// Builds the produce result for a successful append.
     #[must_use]
     pub fn result(&self) -> ProduceResult {
         ProduceResult {
@@ -111,7 +111,7 @@ fn bad(message: impl Into<String>) -> Failure {
     Failure::new(Code::BadBatch, message, "correct the producer: this batch will be refused again")
 }
 
-/// Where a partition ends for a reader, who may want committed records alone.
+/// Returns the last stable offset for `read_committed` readers, otherwise the high watermark.
 fn end_for(state: &GroupState, committed: bool) -> Offset {
     if committed { state.stable_offset } else { state.high_watermark }
 }
@@ -134,23 +134,23 @@ impl<R: Rt> Partition<R> {
         partition
     }
 
-    /// Takes over changed settings.
+    /// Applies changed topic settings.
     pub fn set(&self, settings: &TopicSettings) {
         self.message_bytes_max.set(settings.message_bytes_max);
         self.append_time.set(settings.append_time);
     }
 
-    /// Whether it has, or is to have, other copies; one that is alone holds no elections.
+    /// Whether the partition is managed by Raft. An unreplicated partition holds no elections.
     #[must_use]
     pub fn is_replica(&self) -> bool {
-        // A replica is never alone again.
+        // Safe to cache: a replica never becomes unreplicated again.
         self.replica.get() || {
             self.replica.set(self.log.is_replica(self.group));
             self.replica.get()
         }
     }
 
-    /// In which term this node answers for the partition; 0 where it is alone. Refuses if another one answers, or nobody for the moment.
+    /// Returns the term in which this node serves as leader, or 0 if the partition is unreplicated. Fails if this node is not a ready leader.
     pub fn serves(&self) -> Result<Term, Failure> {
         match self.driver.status(self.group) {
             Some(status) if status.serves => Ok(status.term),
@@ -170,8 +170,9 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// Makes sure that this node still answers for the partition: whatever was acknowledged before the call is applied here. A leader that was deposed may
-    /// not know it yet. The term in which it answers.
+    /// Confirms with a quorum that this node still leads, and returns the term.
+    ///
+    /// A deposed leader may not know it yet. On success, everything acknowledged before the call is applied locally.
     pub async fn confirm(&self) -> Result<Term, Failure> {
         let term = self.serves()?;
         if self.is_replica() {
@@ -184,20 +185,21 @@ impl<R: Rt> Partition<R> {
         Ok(term)
     }
 
-    /// In which term a refusal of [`Partition::append`] was made that another leader may know better, as it rests on what is known of the producer. It is final to its
-    /// sender, so it is told only once it is [certain](Partition::confirm_in).
+    /// Returns the current term if an error from [`Partition::append`] depends on producer state that may be stale.
+    ///
+    /// Such an error is final for the producer, so leadership must be [confirmed](Partition::confirm_in) before it is returned.
     #[must_use]
     pub fn doubts(&self, refusal: &Failure) -> Option<Term> {
         let of_producer = matches!(refusal.code(), Code::OutOfOrderSequence | Code::ProducerFenced | Code::BadBatch);
         self.driver.status(self.group).filter(|_| of_producer).map(|status| status.term)
     }
 
-    /// Makes sure that this node still answers for the partition, in the same term: what was known here then is all there is.
+    /// Confirms that this node still leads in `term`, which proves that state read in that term was current.
     pub async fn confirm_in(&self, term: Term) -> Result<(), Failure> {
         if self.confirm().await? == term { Ok(()) } else { Err(not_owner(None)) }
     }
 
-    /// The newest term that is known here; nothing if the replica here takes no part.
+    /// Returns the latest known term; `None` if the local replica is not running.
     fn term(&self) -> Option<Term> {
         match self.driver.status(self.group) {
             Some(status) => Some(status.term),
@@ -205,7 +207,7 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// Refuses whoever asks by another epoch of the leader than the one that is known here. Whoever says none asks by any.
+    /// Rejects a request whose leader epoch differs from the local one. A request without an epoch passes.
     pub fn check_epoch(&self, known: Option<i32>) -> Result<(), Failure> {
         let (Some(known), Some(term)) = (known, self.term()) else { return Ok(()) };
         let epoch = epoch_of(term);
@@ -217,7 +219,7 @@ impl<R: Rt> Partition<R> {
         Err(Failure::new(code, format!("asked for by epoch {known} of the leader, and it is {epoch}"), advice))
     }
 
-    /// Where an epoch of a leader ends, as its successor knows it: the newest one up to this that the log has. See [`Log::term_end`].
+    /// Returns the end offset of the largest epoch in the log that is at most `epoch`. See [`Log::term_end`].
     pub async fn epoch_end(&self, epoch: i32, leader_epoch: Option<i32>) -> Result<Option<EpochEnd>, Failure> {
         self.confirm().await?;
         self.check_epoch(leader_epoch)?;
@@ -226,14 +228,15 @@ impl<R: Rt> Partition<R> {
 
     async fn known_end(&self, epoch: i32) -> Result<Option<EpochEnd>, Failure> {
         let Ok(asked) = u64::try_from(epoch) else { return Ok(None) };
-        // Epochs past the largest are one.
+        // Terms beyond the largest epoch all map to that epoch.
         let term = self.term().filter(|term| epoch_of(*term) == epoch).unwrap_or(Term(asked));
         let found = self.log.term_end(self.group, term).await.map_err(|e| self.failed(&e))?;
         Ok(found.map(|(term, Offset(end_offset))| EpochEnd { epoch: epoch_of(term), end_offset }))
     }
 
-    /// Where whoever has read up to `from`, in this epoch last, has read something else than is here; nothing if it has not, or does not say. A replica that is behind
-    /// what was read says nothing of that: not as a follower, and as a leader only once it is certain that it leads.
+    /// Returns where a reader at `from` with `last_epoch` has diverged from this log; `None` if it has not or sent no epoch.
+    ///
+    /// If the reader is ahead of this replica, a follower reports nothing and a leader first confirms leadership.
     pub async fn diverging(&self, from: Offset, last_epoch: Option<i32>) -> Result<Option<EpochEnd>, Failure> {
         let Some(last) = last_epoch else { return Ok(None) };
         let mut state = self.state()?;
@@ -244,7 +247,7 @@ impl<R: Rt> Partition<R> {
             self.confirm().await?;
             state = self.state()?;
             if from > state.high_watermark && from <= state.end_offset {
-                // What is there is not committed yet.
+                // The records up to `from` exist but are not committed yet.
                 return Ok(None);
             }
         }
@@ -253,9 +256,9 @@ impl<R: Rt> Partition<R> {
         Ok(Some(end).filter(|end| end.epoch < last || end.end_offset < from.0))
     }
 
-    /// Appends a batch that was [validated](super::produce). Does not wait: without room in the log it is refused.
+    /// Appends a [validated](super::produce) batch. Fails without waiting if the log has no capacity.
     pub fn append(&self, mut batch: BytesMut, mut header: Header, now_ms: i64) -> Result<Pending, Failure> {
-        // A marker is always taken: a transaction that cannot be ended would be open for ever.
+        // Markers are exempt from the size limit; otherwise a transaction could stay open forever.
         if !header.is_control() {
             check_length(batch.len(), self.message_bytes_max.get())?;
         }
@@ -275,15 +278,15 @@ impl<R: Rt> Partition<R> {
         Ok(Pending { base_offset, lasts: Lasts::Synced(lsn), duplicate, append_time_ms, start_offset: self.start_offset() })
     }
 
-    /// What the partition knows of a producer, where this node answers for it.
+    /// Returns a producer's state. Fails unless this node is the leader.
     pub fn producer(&self, id: u64) -> Result<Option<ProducerView>, Failure> {
         self.serves()?;
         Ok(i64::try_from(id).ok().and_then(|id| self.log.producer(self.group, id)))
     }
 
-    /// Whether a batch of a transaction may be appended: its transaction is open here, or none has ended since the coordinator was asked, when `ended` was the
-    /// last one of the producer that had. Whoever does not answer for the partition says that first: what it knows of transactions is not what was asked for, and its
-    /// client would come again and again.
+    /// Checks that a transactional batch may be appended: its transaction is open here, or none has ended since the coordinator verified it.
+    ///
+    /// `ended` is the producer's last ended transaction at the time of verification. Leadership is checked first, because a follower's stale state would make the client retry indefinitely.
     pub fn check_transaction(&self, header: &Header, ended: Option<i32>) -> Result<(), Failure> {
         self.serves()?;
         let view = self.log.producer(self.group, header.producer_id);
@@ -297,7 +300,7 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// Ends a transaction of a producer here; returns once that lasts. One that has ended before is not ended again.
+    /// Writes a transaction marker, unless the transaction has already ended, and waits until it is durable.
     pub async fn end_transaction(&self, producer_id: u64, epoch: i16, marker: Marker) -> Result<(), Failure> {
         let ended = |view: ProducerView| view.ended >= marker.number || view.epoch > epoch;
         if self.producer(producer_id)?.is_some_and(ended) {
@@ -309,17 +312,18 @@ impl<R: Rt> Partition<R> {
         self.append(batch, header, now_ms)?.settle(&self.log).await
     }
 
-    /// Gives up what a producer has open here and nobody else will end, by a marker of this number; returns once that lasts. False if the producer has gone on since the
-    /// partition knew of it what was `seen`: it may be another transaction by now.
+    /// Aborts a hanging transaction with a marker numbered `number` and waits until it is durable.
+    ///
+    /// Returns false if the producer's state differs from `seen`: a different transaction may be open now.
     pub async fn give_up_hanging(&self, producer_id: u64, seen: ProducerView, number: i32) -> Result<bool, Failure> {
         if self.producer(producer_id)? != Some(seen) {
             return Ok(false);
         }
-        // It is appended before anything is awaited.
+        // The marker is appended before the first await point.
         self.end_transaction(producer_id, seen.epoch, Marker { commit: false, number }).await.map(|()| true)
     }
 
-    /// Waits until what is before an offset lasts.
+    /// Waits until the high watermark reaches `end`.
     async fn lasts(&self, end: Offset) -> Result<(), Failure> {
         loop {
             let waiter = Rc::new(Notify::new());
@@ -347,8 +351,7 @@ impl<R: Rt> Partition<R> {
         self.log.start_offset(self.group).unwrap_or_default()
     }
 
-    /// Which of these replicas may be read from this position instead of this one, if this one leads. None for a position that is not in the log: only the leader can
-    /// report that it is out of range.
+    /// Picks one of `replicas` to serve reads at `from`, if this replica leads. Returns `None` for an offset outside the log, which only the leader can report as out of range.
     #[must_use]
     pub fn readable_at(&self, replicas: &[Replica], from: Offset) -> Option<NodeId> {
         let status = self.driver.status(self.group).filter(|status| status.serves)?;
@@ -363,12 +366,12 @@ impl<R: Rt> Partition<R> {
         replicas.iter().filter(is_heard).find(is_near).map(|replica| NodeId(replica.node))
     }
 
-    /// Where the partition stands.
+    /// Returns the partition's offsets and size.
     pub fn state(&self) -> Result<GroupState, Failure> {
         self.log.state(self.group).ok_or_else(|| self.failed(&LogError::UnknownGroup { group: self.group }))
     }
 
-    /// What whoever asks is told of an error of the log. A replica that is not in it is about to begin, anew perhaps.
+    /// Maps a log error to a client failure. A replica missing from the log is starting or being rebuilt, so the client is redirected.
     fn failed(&self, error: &LogError) -> Failure {
         match error {
             LogError::UnknownGroup { .. } if self.is_replica() => self.serves().err().unwrap_or_else(|| not_owner(None)),
@@ -376,13 +379,13 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// Whether its leadership is being handed over just now: it takes no batches, and soon knows who does.
+    /// Whether a leadership transfer is in progress, during which no batches are accepted.
     #[must_use]
     pub fn hands_over(&self) -> bool {
         self.driver.hands_over(self.group)
     }
 
-    /// Whether it may be read here: as its leader, until another is known, or as any of its replicas if that is enough.
+    /// Whether reads are served here: on the leader, also during a transfer, or on any replica if `any_replica` is set.
     #[must_use]
     pub fn answers(&self, any_replica: bool) -> bool {
         any_replica || self.serves().is_ok() || self.hands_over()
@@ -395,7 +398,7 @@ impl<R: Rt> Partition<R> {
         }
     }
 
-    /// The end of what was acknowledged, if that is not committed yet and this node leads the partition.
+    /// Returns the acknowledged end offset if it exceeds the high watermark and this node leads.
     #[must_use]
     pub fn acknowledged_ahead(&self) -> Option<Offset> {
         let state = self.state().ok()?;
@@ -403,19 +406,19 @@ impl<R: Rt> Partition<R> {
         (end > state.high_watermark && self.serves().is_ok()).then_some(end)
     }
 
-    /// Waits until readers see what is before an offset, but not past a moment; whether this node still leads is for the caller to find out.
+    /// Waits until the high watermark reaches `end` or the deadline passes. The caller must check leadership.
     pub async fn wait_visible(&self, end: Offset, until: Nanos) {
         let rt = self.driver.rt();
         let left = Duration::from_nanos(until.saturating_sub(rt.mono()));
-        // Late or not to come at all: the reader is told what is visible then.
+        // On timeout or failure the reader gets whatever is visible.
         let _ = timeout(rt, left, self.lasts(end)).await;
     }
 
-    /// Whether a read from this position, which finds nothing, will find records that were acknowledged once they are committed.
+    /// Whether an empty read at `from` will find acknowledged records once they are committed.
     #[must_use]
     pub fn is_due(&self, from: Offset, committed: bool) -> bool {
         let Some(end) = self.acknowledged_ahead() else { return false };
-        // Behind an open transaction nothing becomes visible by that.
+        // Records after an open transaction stay invisible even when committed.
         self.state().is_ok_and(|state| end_for(&state, committed) == state.high_watermark && (state.high_watermark..end).contains(&from))
     }
 
@@ -427,12 +430,9 @@ impl<R: Rt> Partition<R> {
         from < end_for(&state, committed) || is_beyond_end || !self.answers(any_replica) || self.check_epoch(leader_epoch).is_err()
     }
 
-    /// Reads committed batches from `from` on: about `bytes_max` bytes, one batch at least if there is one. With `committed` nothing behind the first transaction
-    /// that is open.
+    /// Reads about `bytes_max` bytes of committed batches starting at `from`, and at least one batch if there is any. With `committed`, stops at the last stable offset.
     ///
-    /// Empty at positions that exist and cannot be read yet: behind the first open transaction, or behind the high watermark. Positions before the start and beyond
-    /// the end of the log are out of range, whatever the isolation level; but a replica that does not lead may be behind its reader, so that it never reports
-    /// a position beyond its own end as out of range.
+    /// The result is empty for offsets that exist but are past the last stable offset or the high watermark. Offsets outside the log are out of range at any isolation level. A follower may lag behind its reader, so it never reports an offset past its own end as out of range.
     pub async fn read(&self, from: Offset, bytes_max: usize, any_replica: bool, committed: bool) -> Result<ReadOut, Failure> {
         let leads = self.serves();
         let mut state = self.state()?;
@@ -454,8 +454,9 @@ impl<R: Rt> Partition<R> {
         self.log.read(self.group, from, limits).await.map_err(|e| self.failed(&e))
     }
 
-    /// The offset for a time, with the special times of ListOffsets, the timestamp of the record there (-1 for none), and its epoch, or that of the leader at
-    /// the end.
+    /// Looks up the offset for a timestamp, including the special values of ListOffsets.
+    ///
+    /// Returns the offset, the record's timestamp (-1 for none) and its leader epoch (the current one at the end of the log).
     pub async fn offset_for(
         &self,
         time_ms: i64,
@@ -492,7 +493,7 @@ impl<R: Rt> Partition<R> {
         Ok((offset, ms, term.map(epoch_of)))
     }
 
-    /// Deletes records before an offset, and says where the log begins once that is synced.
+    /// Deletes records before an offset and returns the new log start offset once it is synced.
     pub async fn delete_before(&self, before: Offset) -> Result<Offset, Failure> {
         self.confirm().await?;
         let state = self.state()?;
@@ -506,7 +507,7 @@ impl<R: Rt> Partition<R> {
         Ok(self.state()?.start_offset)
     }
 
-    /// `waiter` is notified once, when the partition grows next or goes.
+    /// Registers `waiter` to be notified once, when the partition next grows or is removed.
     pub fn wait_on(&self, waiter: &Rc<Notify>) {
         let mut waiting = self.waiting.borrow_mut();
         if waiting.len() >= WAITING_SWEPT && waiting.len().is_power_of_two() {
@@ -515,7 +516,7 @@ impl<R: Rt> Partition<R> {
         waiting.push(Rc::downgrade(waiter));
     }
 
-    /// Notifies all who wait.
+    /// Notifies all waiters.
     pub fn wake(&self) {
         if self.waiting.borrow().is_empty() {
             return;

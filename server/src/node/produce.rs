@@ -1,13 +1,8 @@
-//! Appending a batch, wherever its partition lives.
+//! The produce path: appends a batch to a partition on any core.
 //!
-//! At home it is appended at once. A partition of another core costs one hop: the batch travels as an owned message, is
-//! appended there in the order of arrival, and the answer comes back after the sync. Without room in the log the producer waits, and
-//! with it everything behind it on its connection: that is the back-pressure. It is refused only if the log has had no room for any producer for
-//! [`ROOM_WAIT`], or if the disk is full.
+//! The owning core appends directly. Other cores forward the batch as an owned message; it is appended in arrival order and acknowledged after the sync. If the log has no capacity, the request and all later ones on its connection wait, which provides backpressure. It fails only if the log has admitted no producer for [`CAPACITY_WAIT`] or the disk is full.
 //!
-//! A refusal that rests on what is known of the batch's producer is final, and a leader that does not know yet of the next one knows too little for that: whoever asks for
-//! all acks is refused once a majority has confirmed that this node leads. Batches that follow are refused likewise, or appended by a leader that
-//! was told of all before them: whatever comes of it, they are in order.
+//! Errors based on producer state are final, and a deposed leader may have stale state. With `acks=all` they are returned only after a quorum confirms leadership. Later batches fail likewise or are appended by a leader that has seen all earlier ones, so order is preserved either way.
 
 use super::{
     budget::Held,
@@ -34,26 +29,26 @@ pub use validate::Accepts;
 pub(super) use validate::Validator;
 pub(super) use validate::check_length;
 
-/// How long producers wait for room in a log that makes no progress.
+/// How long producers wait for capacity in a log that makes no progress.
 pub const ROOM_WAIT: Duration = Duration::from_secs(10);
-/// What a batch that hops takes beside its bytes, in bytes.
+/// Memory overhead of a forwarded batch, in bytes.
 const HOP_BYTES: usize = 512;
 
-/// What comes of a batch where it is appended.
+/// Result of an append on the owning core.
 type Appended = Result<Pending, Failure>;
 
-/// What became of a batch so far.
+/// Progress of one produced batch.
 pub enum Outcome<R: Rt> {
-    /// It is decided.
+    /// The result is final.
     Done(Result<ProduceResult, Failure>),
-    /// Appended here; to be answered after the sync.
+    /// Appended on this core and waiting to become durable.
     Here(Log<R>, Pending),
-    /// On its way to the owner, which answers when it may be told.
+    /// Forwarded to the owning core, which responds when the result can be returned.
     There(oneshot::Receiver<Appended>),
 }
 
 impl<R: Rt> Outcome<R> {
-    /// Whether nothing has to be waited for.
+    /// Whether the result is available without waiting.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         match self {
@@ -63,7 +58,7 @@ impl<R: Rt> Outcome<R> {
         }
     }
 
-    /// Waits until the producer may be told. Afterwards it is [`Outcome::Done`]. Dropped while it waits, it has changed nothing.
+    /// Waits for the result and becomes [`Outcome::Done`]. Cancel safe.
     pub async fn settle(&mut self) {
         let settled = match self {
             Self::Done(_) => return,
@@ -73,7 +68,7 @@ impl<R: Rt> Outcome<R> {
         *self = Self::Done(settled);
     }
 
-    /// The answer of one that is ready.
+    /// Converts a ready outcome into the produce result.
     #[must_use]
     pub fn into_result(self) -> ProduceResult {
         let result = match self {
@@ -85,27 +80,27 @@ impl<R: Rt> Outcome<R> {
     }
 }
 
-/// What is known of a batch that was checked.
+/// Metadata of a validated batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checked {
     header: Header,
-    /// If it is of a transaction that its coordinator knows: the last one of its producer that had ended in the partition before that was asked.
+    /// For a verified transactional batch: the producer's last transaction that had ended in the partition before verification.
     ended: Option<i32>,
 }
 
-/// A batch that has come over the mesh.
+/// A batch forwarded over the mesh.
 pub struct Hop {
     pub(super) group: GroupId,
     batch: BytesMut,
     checked: Checked,
-    /// Whether the answer waits for the sync.
+    /// Whether the response waits for the sync.
     synced: bool,
     answer: oneshot::Sender<Appended>,
-    /// The sender's memory, given back when the batch is in the tail.
+    /// The sending core's memory, released once the batch is in the tail.
     _charge: Held,
 }
 
-/// Batches that have come over the mesh and wait for room, in order.
+/// Forwarded batches that wait for log capacity, in arrival order.
 #[derive(Default)]
 pub(super) struct Landing {
     queue: RefCell<VecDeque<Hop>>,
@@ -113,9 +108,9 @@ pub(super) struct Landing {
 }
 
 impl<R: Rt> Core<R> {
-    /// Appends one batch of a client. The future is ready at once unless there is no room or the batch is large. Once it is ready, batches of the
-    /// same caller to the same partition are appended in the order of their calls.
-    /// `ended` is for batches of transactions, see [`Partition::check_transaction`].
+    /// Appends one client batch.
+    ///
+    /// Completes immediately unless the log has no capacity or the batch is large. If a caller awaits each call, its batches to a partition are appended in call order. `ended` applies to transactional batches; see [`Partition::check_transaction`].
     pub async fn produce(
         self: &Rc<Self>,
         topic: &str,
@@ -171,7 +166,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Whether this node leads a partition: no leader that a majority follows is behind with what its cluster knows of that.
+    /// Whether this node leads a partition. A leader with a quorum has current state for it, even while catching up on metadata.
     fn leads(&self, topic: &str, partition: u32) -> bool {
         let Some(route) = self.route(topic) else { return false };
         let Some(place) = route.places.get(partition as usize) else { return false };
@@ -202,12 +197,12 @@ impl<R: Rt> Core<R> {
         Ok(pending)
     }
 
-    /// Refuses a batch, once it is certain that no other leader knows better.
+    /// Rejects a batch after confirming that this node still leads in `term`.
     fn refuse(self: &Rc<Self>, partition: Rc<Partition<R>>, failure: Failure, term: Term, answer: oneshot::Sender<Appended>) {
         let core = Rc::clone(self);
         self.rt.spawn("confirm a refusal", Share::Serve, async move {
             let certain = partition.confirm_in(term).await.err().unwrap_or(failure);
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = answer.send(Err(core.told_where(certain, partition.group)));
         });
     }
@@ -220,7 +215,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// A batch that can be carried about, and where the answer comes.
+    /// Acquires forwarding memory and wraps a batch in a message. Also returns the receiver for the result.
     pub(super) async fn prepare_hop(
         &self,
         group: GroupId,
@@ -233,7 +228,7 @@ impl<R: Rt> Core<R> {
         (Hop { group, batch, checked, synced, answer, _charge: charge }, answered)
     }
 
-    /// Takes a batch that came over the mesh: appended before this returns if there is room, in order of arrival in any case.
+    /// Accepts a forwarded batch. It is appended immediately if the log has capacity, and always in arrival order.
     pub(super) fn landed(self: &Rc<Self>, hop: Hop) {
         let room = self.partition(hop.group).is_none_or(|p| p.log.admits());
         if !self.landing.draining.get() && room {
@@ -265,7 +260,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Appends what was carried about, or refuses it.
+    /// Appends a forwarded or queued batch and sends the result to its caller.
     pub(super) fn append_now(self: &Rc<Self>, partition: Option<Rc<Partition<R>>>, hop: Hop) {
         let Some(partition) = partition else {
             let _ = hop.answer.send(Err(failure_of(&LogError::UnknownGroup { group: hop.group })));
@@ -276,7 +271,7 @@ impl<R: Rt> Core<R> {
                 let log = partition.log.clone();
                 self.rt.spawn("ack over mesh", Share::Serve, async move {
                     let synced = pending.settle(&log).await.map(|()| pending);
-                    // Whoever asked may have gone.
+                    // The caller may have dropped the receiver.
                     let _ = hop.answer.send(synced);
                 });
             }

@@ -1,13 +1,8 @@
 //! Fetches over partitions of one core or several.
 //!
-//! A fetch waits until something can be read, or its time is up; takes memory for the answer; reads partition after partition,
-//! whole batches, at least one in all; and, if that is less than the client wants, goes on. The answer's batches are slices
-//! of the tail or of blocks read from segments. Its memory is held until the answer is sent.
+//! A fetch waits for data or its deadline, acquires memory for the response, and reads whole batches from each partition in turn, at least one overall. It repeats until it has the client's minimum. The batches are slices of the tail or of segment blocks. The memory is held until the response is sent.
 //!
-//! Memory: the request itself comes with what it weighs ([`Working`]), and may keep that while it waits for records only if
-//! there is room for waiting; else it is answered at once ([`Fetched::hurried`]). For what it reads it takes
-//! memory when there may be something to read, and gives back what it does not need before it waits. A batch that is larger
-//! than what was taken for it is let go and read again once there is memory for all of it.
+//! The request arrives with its own permit ([`RequestPermit`]). It may wait for records only if the pool for waiting requests has capacity; otherwise it returns immediately ([`Fetched::returned_early`]). Response memory is acquired when data may be available and, if unused, released before waiting. A batch that exceeds the acquired memory is dropped and read again once enough is available.
 
 use super::{
     budget::{Held, Working},
@@ -34,26 +29,26 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// An answer, and the memory that it holds.
+/// A fetch response and the memory it holds.
 #[derive(Debug)]
 pub struct Fetched {
     /// The message.
     pub reply: FetchReply,
     /// The batches, in the order of the message's partitions.
     pub batches: Vec<Bytes>,
-    /// Their length together.
+    /// Total size of the batches.
     pub bytes: usize,
-    /// Records in them.
+    /// Number of records in the batches.
     pub records: u64,
-    /// To be dropped when the answer is sent.
+    /// Permit to drop once the response is sent.
     pub memory: Option<Held>,
-    /// There was nothing to read and no memory to wait with: the next fetch of this client should come a little later.
+    /// Whether the fetch returned empty because there was no memory to wait with. The client's next fetch should be delayed.
     pub hurried: bool,
-    /// It is part of a replay, for which nobody should wait.
+    /// Whether this is a replay read, which must not delay other requests.
     pub replay: bool,
 }
 
-/// Memory that a partition of a fetch takes while the fetch is carried out, in bytes, its name not counted.
+/// Memory per partition of an executing fetch, in bytes, excluding the topic name.
 pub const PARTITION_BYTES: usize = 704;
 
 /// One partition of a fetch.
@@ -75,14 +70,14 @@ struct Reading<R: Rt> {
     stable: Offset,
     aborted: Vec<Aborted>,
     diverging: Option<EpochEnd>,
-    /// See [`Partition::is_due`]; of a partition that lives on another core.
+    /// Cached [`Partition::awaits_acked`] of a partition on another core.
     is_due: bool,
     failure: Option<Failure>,
 }
 
-/// What to read from one partition.
+/// A read request for one partition.
 struct Slice {
-    /// Which of the fetch's partitions it is.
+    /// Index of the partition within the fetch.
     number: usize,
     group: GroupId,
     from: Offset,
@@ -90,11 +85,11 @@ struct Slice {
     any_replica: bool,
     committed: bool,
     leader_epoch: Option<i32>,
-    /// Of the record before the first one that is asked for; nothing once that was looked at.
+    /// Epoch of the record before the fetch offset; `None` once divergence has been checked.
     last_epoch: Option<i32>,
 }
 
-/// What one partition had.
+/// Result of reading one partition.
 struct Read {
     batches: Vec<Bytes>,
     next: Offset,
@@ -106,7 +101,7 @@ struct Read {
     is_due: bool,
 }
 
-/// What may still be read for one answer.
+/// Remaining limits of one response.
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     bytes: usize,
@@ -120,7 +115,7 @@ impl Budget {
         self.bytes == 0 || self.records == 0
     }
 
-    /// Takes batches until the budget is spent; says how many, and where the last of them ends.
+    /// Charges batches until the budget is spent. Returns how many fit and the offset after the last.
     fn take(&mut self, batches: &[Bytes]) -> Result<(usize, Option<u64>), Failure> {
         let mut end = None;
         for (n, batch) in batches.iter().enumerate() {
@@ -138,7 +133,7 @@ impl Budget {
     }
 }
 
-/// What is waited for: more in a group than up to an offset, for whoever may read any replica, or wants committed records alone, or asks by an epoch.
+/// A wait condition: group, fetch offset, `any_replica`, `committed` and leader epoch.
 type Awaited = (GroupId, Offset, bool, bool, Option<i32>);
 
 fn told(aborted: Aborted) -> AbortedTransaction {
@@ -148,7 +143,7 @@ fn told(aborted: Aborted) -> AbortedTransaction {
 type Outcome = (Vec<(usize, Result<Read, Failure>)>, Budget);
 
 impl<R: Rt> Core<R> {
-    /// Carries out a fetch, which reads at most `bytes_max` bytes but for a larger batch.
+    /// Executes a fetch of at most `bytes_max` bytes; a single batch may exceed the limit.
     pub async fn fetch(self: &Rc<Self>, request: &Fetch, bytes_max: usize, working: &mut Working) -> Fetched {
         let began = self.rt.mono();
         let asked_until = began + u64::from(request.wait_ms_max.min(FETCH_WAIT_MS_MAX)) * 1_000_000;
@@ -179,14 +174,14 @@ impl<R: Rt> Core<R> {
             let got: usize = parts.iter().map(|p| p.bytes).sum();
             let failed = parts.iter().any(|p| p.failure.is_some() || p.diverging.is_some());
             let now = self.rt.mono();
-            // A producer that was acknowledged by the leader alone finds its records: a reader without patience waits for the sync that is under way.
+            // Read-your-writes for `acks=1`: even a fetch with a short wait time waits for the sync in progress.
             let is_due = got == 0 && parts.iter().any(Reading::is_due);
             let until = if is_due { asked_until.max(began + VISIBLE_WAIT.as_nanos() as u64) } else { asked_until };
             if got >= bytes_min || failed || budget.is_spent() || parts.is_empty() || now >= until || self.stopping.get() {
                 break;
             }
             if got == 0 {
-                // Others may have something to read.
+                // Release the memory for other fetches while waiting.
                 memory = None;
                 if !self.requests.may_wait(working) {
                     hurried = true;
@@ -198,8 +193,9 @@ impl<R: Rt> Core<R> {
         Fetched { hurried, replay: request.replay, ..self.fetched(parts, records_all - budget.records, memory) }
     }
 
-    /// A single batch was larger than the memory that was taken for the answer: if there is no more at once, it is let go, and
-    /// read again when there is memory for it. Whoever waits for memory holds none.
+    /// Acquires extra memory when a single batch exceeds the response's permit.
+    ///
+    /// If none is available immediately, drops the batch and the permit and reads again later: a task must not hold memory while waiting for more.
     async fn pay_for_more(
         self: &Rc<Self>,
         parts: &mut [Reading<R>],
@@ -295,7 +291,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Reads with the given share of the core.
+    /// Reads in the given scheduling class.
     async fn read_in(self: &Rc<Self>, slices: Vec<Slice>, budget: Budget, share: Share) -> Result<Outcome, Lost> {
         if share == Share::Serve {
             return Ok(self.read_here(slices, budget).await);
@@ -303,7 +299,7 @@ impl<R: Rt> Core<R> {
         let (answer, answered) = oneshot::channel();
         let core = Rc::clone(self);
         self.rt.spawn("replay", share, async move {
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = answer.send(core.read_here(slices, budget).await);
         });
         answered.await.map_err(|_| Lost)
@@ -353,10 +349,10 @@ impl<R: Rt> Core<R> {
         Ok(read)
     }
 
-    /// The answer.
+    /// Builds the response.
     fn fetched(&self, mut parts: Vec<Reading<R>>, records: u64, mut memory: Option<Held>) -> Fetched {
         let bytes = parts.iter().map(|p| p.bytes).sum::<usize>();
-        // What was taken and not used goes back at once.
+        // Release unused memory immediately.
         if let Some(held) = &mut memory {
             self.leaving.shrink(held, bytes);
         }
@@ -379,7 +375,7 @@ impl<R: Rt> Core<R> {
         Fetched { reply, batches, bytes, records, memory, hurried: false, replay: false }
     }
 
-    /// A waiter that hears of the growth of all partitions that live here, from now on.
+    /// Registers one waiter with all of the fetch's partitions on this core.
     fn wait_on(&self, parts: &[Reading<R>]) -> Rc<Notify> {
         let waiter = Rc::new(Notify::new());
         parts.iter().filter_map(|p| p.here.as_ref()).for_each(|p| p.wait_on(&waiter));
@@ -399,7 +395,7 @@ impl<R: Rt> Core<R> {
         for (core, asked) in others {
             waits.push(Box::pin(async move {
                 let watched = self.watch_at(core, move |core| async move { core.grown(&asked).await });
-                // A core that is lost answers the next read so.
+                // The next read reports a stopped core.
                 let _ = watched.await;
             }));
         }
@@ -423,7 +419,7 @@ impl<R: Rt> Core<R> {
 }
 
 impl<R: Rt> Reading<R> {
-    /// Whether a read would be of use: there is something, or it would fail, or nobody knows since it lives elsewhere.
+    /// Whether to attempt a read: it would return data or an error, or the partition is on another core.
     fn may_have(&self) -> bool {
         let here = |p: &Rc<Partition<R>>| {
             self.last_epoch.is_some() || p.has_answer(self.next, self.any_replica, self.committed, self.leader_epoch)
@@ -442,7 +438,7 @@ impl<R: Rt> Reading<R> {
             Ok(read) => {
                 self.bytes += read.batches.iter().map(Bytes::len).sum::<usize>();
                 self.batches.extend(read.batches);
-                // One that reaches over several reads is told once: librdkafka takes each for a transaction of its own.
+                // Report a transaction that spans several reads once: librdkafka treats each entry as a separate transaction.
                 let new = read.aborted.into_iter().filter(|aborted| !self.aborted.contains(aborted));
                 self.aborted.extend(new.collect::<Vec<_>>());
                 (self.next, self.start, self.end, self.stable) = (read.next, read.start, read.end, read.stable);
@@ -451,12 +447,12 @@ impl<R: Rt> Reading<R> {
         }
     }
 
-    /// Lets go what was read, to read it again.
+    /// Discards the data read so far and rewinds to the fetch offset.
     fn forget(&mut self) {
         (self.next, self.bytes, self.batches, self.aborted) = (self.asked, 0, Vec::new(), Vec::new());
     }
 
-    /// Where a partition that was not read stands.
+    /// Fills in the offsets of a partition that was not read.
     fn look(&mut self) {
         if self.end == Offset(0)
             && let Some(Ok(state)) = self.here.as_ref().map(|p| p.state())

@@ -1,7 +1,6 @@
-//! Asking another node, in the native protocol: what a client asks of a node that cannot answer, and what nodes ask of each other.
+//! Requests to other nodes over the native protocol: forwarded client requests and internal RPCs.
 //!
-//! A core has a few connections to each other node, made when they are first needed. Answers come in the order of the requests, so whoever waits
-//! long has others wait behind it: that is why there are a few. A connection that breaks fails all that wait on it, and the next request makes a new one.
+//! A core opens a few connections to each peer on demand. Responses arrive in request order, so several connections limit head-of-line blocking. A broken connection fails all its pending requests, and the next request opens a new one.
 
 use super::core::Core;
 use bytes::{Bytes, BytesMut};
@@ -23,11 +22,11 @@ use tokio::sync::{Notify, oneshot};
 
 /// Connections of a core to one node.
 const CONNECTIONS: usize = 4;
-/// Requests that wait on one connection.
+/// Maximum pending requests per connection.
 const WAITING_MAX: usize = 4_096;
-/// A connection that is not there after this time is given up.
+/// Timeout for connecting, including the handshake.
 const DIAL_MAX: Duration = Duration::from_secs(2);
-/// A request that is not answered after this time is given up, and its connection with it.
+/// Timeout of a request; its connection is closed when it expires.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// Bytes read at a time.
 const READ_BYTES: usize = 64 * 1024;
@@ -37,7 +36,7 @@ type Answer = Result<Frame, Failure>;
 /// One connection to another node.
 #[derive(Default)]
 pub struct Remote {
-    /// In the order of their requests.
+    /// Response channels, in request order.
     waiting: RefCell<VecDeque<oneshot::Sender<Answer>>>,
     out: RefCell<BytesMut>,
     wake: Notify,
@@ -49,7 +48,7 @@ impl Remote {
     fn fail(&self, failure: &Failure) {
         self.dead.set(true);
         for waiting in self.waiting.borrow_mut().drain(..) {
-            // Whoever asked may have gone.
+            // The caller may have dropped the receiver.
             let _ = waiting.send(Err(failure.clone()));
         }
     }
@@ -60,7 +59,7 @@ fn unreachable(node: NodeId, why: impl std::fmt::Display) -> Failure {
 }
 
 impl<R: Rt> Core<R> {
-    /// Asks another node, which does not pass it on. What was sent and not answered may have been done there.
+    /// Sends a request to a peer, which does not forward it. A request that gets no response may still have taken effect.
     pub async fn ask_node<M: Message + Default>(self: &Rc<Self>, node: NodeId, kind: Kind, request: &impl Message) -> Result<M, Failure> {
         let frame = self.pass_on(node, kind, &request.encode_to_vec()).await?;
         let senseless = |e: millpond_wire::frame::FrameError| Failure::new(Code::Internal, e.to_string(), "report this as a bug");
@@ -70,7 +69,7 @@ impl<R: Rt> Core<R> {
         frame.message().map_err(senseless)
     }
 
-    /// What came of a request here, or at the node that it names instead: whoever cannot follow the name itself asks by this.
+    /// Returns the local result or, if that is a redirect, retries on the named leader. For callers that cannot follow redirects themselves.
     pub async fn or_there<M: Message + Default>(
         self: &Rc<Self>,
         kind: Kind,
@@ -85,7 +84,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Passes a request on to another node, and returns what that answers, be it a failure.
+    /// Forwards an encoded request to a peer and returns its response frame, which may hold a failure.
     pub async fn pass_on(self: &Rc<Self>, node: NodeId, kind: Kind, meta: &[u8]) -> Answer {
         let remote = self.remote_to(node)?;
         let (tell, told) = oneshot::channel();
@@ -106,7 +105,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Connections to a node for asking it, that are there or being made.
+    /// Number of open or opening request connections to a peer.
     pub(super) fn connections_to(&self, node: NodeId) -> usize {
         self.cluster.remotes.borrow().get(&node).map_or(0, |all| all.iter().filter(|remote| !remote.dead.get()).count())
     }
@@ -155,13 +154,13 @@ impl<R: Rt> Core<R> {
     }
 }
 
-/// The failure of what has been sent and was not answered.
+/// Builds the failure for a request that was sent but got no response.
 fn maybe(node: NodeId, why: impl std::fmt::Display) -> Failure {
     let message = format!("node {node} was asked and has not answered: {why}");
     Failure::new(Code::MaybeDone, message, "look whether it took effect, and retry").retry_after(100)
 }
 
-/// A greeting of this version.
+/// Builds the handshake request for this protocol version.
 pub fn hello() -> Hello {
     Hello {
         version_min: VERSION,
@@ -172,7 +171,7 @@ pub fn hello() -> Hello {
     }
 }
 
-/// Says hello on a new connection.
+/// Performs the handshake on a new connection.
 pub async fn greet(
     read: &mut impl millpond_runtime::ConnRead,
     write: &mut impl millpond_runtime::ConnWrite,
@@ -187,7 +186,7 @@ pub async fn greet(
     frame.message().map_err(|e| e.to_string())
 }
 
-/// The next whole frame.
+/// Reads the next complete frame.
 pub async fn next(read: &mut impl millpond_runtime::ConnRead, buf: &mut BytesMut) -> Result<Frame, String> {
     let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
     loop {
@@ -222,7 +221,7 @@ async fn receive(remote: &Remote, mut read: impl millpond_runtime::ConnRead, mut
             Ok(frame) => {
                 let waiting = remote.waiting.borrow_mut().pop_front();
                 let Some(waiting) = waiting else { return "an answer that nobody asked for".into() };
-                // Whoever asked may have gone.
+                // The caller may have dropped the receiver.
                 let _ = waiting.send(Ok(frame));
             }
         }

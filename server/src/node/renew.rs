@@ -1,10 +1,8 @@
-//! Replicas that take no part any more, since what they have is damaged, are made anew.
+//! Rebuilds replicas that went offline because their data is corrupt.
 //!
-//! The core that has such a replica says so to the leader of the meta group, and the catalog wants another one in its place: on the same node, with an id that
-//! was never used. The leader of the group takes that in as a learner and speaks to it. Only then, when a majority has done without the old one, what is left
-//! of it goes; the new one begins with nothing, is brought up as any that came to a new node, and votes in the old one's place.
+//! The replica's core reports it to the leader of the meta group, which assigns a replacement with a new id on the same node. The group's leader adds the replacement as a learner and contacts it. That proves that a quorum works without the old replica, and only then is its data dropped. The replacement starts empty, catches up like any new replica and takes over the vote.
 //!
-//! Whatever ends the node in between is no matter: each step is found again in the catalog, in the log and in what the leader says.
+//! The process is crash safe: each step is derived from the catalog, the log and the leader's messages.
 
 use super::{core::Core, follow::FollowError, meta::Change};
 use crate::catalog::{Effect, Home, META_GROUP, Replica};
@@ -12,7 +10,7 @@ use millpond_runtime::{GroupId, Rt};
 use std::rc::Rc;
 
 impl<R: Rt> Core<R> {
-    /// Looks after the replicas here that take no part any more.
+    /// Reports this core's broken replicas and rebuilds those whose replacement is ready.
     pub(super) async fn renew(self: &Rc<Self>) {
         let mut broken: Vec<(GroupId, Replica)> = Vec::new();
         for (home, driver) in &self.drivers {
@@ -29,16 +27,16 @@ impl<R: Rt> Core<R> {
             }
         }
         if let Some((_, what)) = self.logs.get(&Home(0)).and_then(|log| Some((log, log.damaged(META_GROUP)?))) {
-            // Without it nothing here is known to be as the cluster wants it.
+            // Without the catalog, no local state can be checked against the cluster's.
             self.rt.halt(&format!("the catalog's log is damaged, and this node needs an empty disk (`millpond serve --replace`): {what}"));
         }
-        // Not of those that nobody could take in anew: an operator is told of them by the health of the cluster.
+        // Replicas that cannot be rebuilt are not reported; they show up in the cluster health.
         if self.catalog.borrow().plan_renew(&broken).changes() {
             self.tell_meta(Change::Renew(broken), "broken replicas").await;
         }
     }
 
-    /// Lets go of what is left of a replica, and begins with another one that is to have its place.
+    /// Drops a broken replica's data and creates its empty replacement.
     async fn make_anew(self: &Rc<Self>, home: Home, group: GroupId, replica: Replica) -> Result<(), FollowError> {
         let Some(log) = self.logs.get(&home) else { return Ok(()) };
         let found = self.catalog.borrow().partition_of(group).map(|(topic, _)| (topic.name.clone(), topic.settings.clone()));
@@ -48,7 +46,7 @@ impl<R: Rt> Core<R> {
             log.synced(lsn).await?;
         }
         self.carry_out_one(log, Effect::Create(home, group, settings)).await?;
-        // What was remembered of it is no more.
+        // Discard the in-memory state of the old replica.
         if let Some(gone) = self.partitions.borrow_mut().remove(&group) {
             gone.wake();
         }

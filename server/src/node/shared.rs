@@ -1,4 +1,4 @@
-//! What the cores and the control thread tell each other beside calls: how far the node is, and what it counts.
+//! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
 use super::{addresses::Addresses, told::Told};
 use crate::{catalog::Age, metrics::CoreSnapshot};
@@ -10,60 +10,60 @@ use std::{
     },
 };
 
-/// A node of another cluster that asked for a member of it at this node's address.
+/// A connection attempt by a node of another cluster that expects one of its members at this address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sought {
     /// That cluster.
     pub cluster: u64,
-    /// The node that asked.
+    /// The connecting node.
     pub from: u64,
-    /// The node that it asked for.
+    /// The node it expected to reach.
     pub to: u64,
     /// Where it connected from.
     pub peer: String,
 }
 
-/// Who the node is, and how many journal homes it has.
+/// A node's ids and its number of log directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster.
     pub cluster_id: u64,
     /// The node.
     pub node_id: u64,
-    /// Journal homes: directories `core-00` to `core-NN`.
+    /// Number of log directories, named `core-00` to `core-NN`.
     pub homes: u16,
 }
 
 impl Identity {
-    /// The cluster, as people write it.
+    /// The cluster id in hexadecimal.
     #[must_use]
     pub fn cluster(&self) -> String {
         format!("{:016x}", self.cluster_id)
     }
 }
 
-/// How far the node is. Only ever goes forward.
+/// Lifecycle stage of the node. Only moves forward.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Nothing is known yet.
+    /// The node's identity is not known yet.
     Begun,
-    /// The data directory is ours: journals are being recovered.
+    /// The identity is established and journals are being recovered.
     Recovering(Identity),
-    /// Clients are served: the port of all cores together, and each core's own.
+    /// Clients are being served.
     Serving {
-        /// Who we are.
+        /// The node's identity.
         identity: Identity,
-        /// The port of all cores.
+        /// The port shared by all cores.
         port: u16,
-        /// Each core's own.
+        /// The dedicated port of each core.
         ports: Arc<[u16]>,
     },
-    /// On the way out: requests that were taken are answered, none are taken.
+    /// Shutting down: accepted requests complete, new ones are not accepted.
     Stopping,
 }
 
 impl Stage {
-    /// Who the node is, where the stage says so.
+    /// Returns the node's identity if this stage carries it.
     fn identity(&self) -> Option<Identity> {
         match self {
             Self::Recovering(identity) | Self::Serving { identity, .. } => Some(*identity),
@@ -81,47 +81,47 @@ impl Stage {
     }
 }
 
-/// Why a core could not serve.
+/// Error that prevented a core from starting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{doing}: {why}")]
 pub struct StartFailed {
-    /// What was being done.
+    /// The operation that failed.
     pub doing: String,
-    /// What came of it.
+    /// The cause.
     pub why: String,
-    /// What to do about it.
+    /// Advice for the operator.
     pub advice: String,
 }
 
 impl StartFailed {
-    /// What was being done, what came of it, and what to do about it.
+    /// Creates an error from the failed operation, its cause and advice for the operator.
     pub fn new(doing: impl Into<String>, why: impl fmt::Display, advice: impl Into<String>) -> Self {
         Self { doing: doing.into(), why: why.to_string(), advice: advice.into() }
     }
 }
 
-/// Where a core listens.
+/// The listener ports of one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Door {
     /// The port that it shares with all cores.
     pub all: u16,
-    /// Its own.
+    /// The core's dedicated port.
     pub own: u16,
 }
 
-/// See the module. Locks are held for moments, about once a second; none lies on the road of a request.
+/// State shared by all threads of a node. Locks are held briefly, about once a second, and never on the request path.
 #[derive(Debug)]
 pub struct Shared {
     stage: Told<Stage>,
-    /// Known from the first stage on that says it, to the end.
+    /// Set by the first stage that carries it, and kept during shutdown.
     identity: OnceLock<Identity>,
     drained: Told<usize>,
     doors: Told<Vec<Option<Door>>>,
     snapshots: Mutex<Vec<CoreSnapshot>>,
     learning: AtomicBool,
-    /// How far the disk has come.
+    /// Disk generation counter.
     age: AtomicU64,
-    /// A number that looks like chance.
+    /// Random id of this process start.
     start: AtomicU64,
     /// Addresses of the other nodes by their names.
     pub addresses: Addresses,
@@ -135,7 +135,7 @@ impl Default for Shared {
 }
 
 impl Shared {
-    /// A node that has just begun.
+    /// Creates the state of a node that is starting.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -152,33 +152,33 @@ impl Shared {
         }
     }
 
-    /// A node of another cluster has asked for a member of it here.
+    /// Records that a node of another cluster expected one of its members at this address.
     pub fn note_sought(&self, sought: Sought) {
         *self.sought.lock().expect("no code panics while it holds this lock") = Some(sought);
     }
 
-    /// The last node of another cluster that has asked for a member of it here.
+    /// Returns the latest connection attempt by a node of another cluster.
     #[must_use]
     pub fn sought(&self) -> Option<Sought> {
         self.sought.lock().expect("no code panics while it holds this lock").clone()
     }
 
-    /// How far the node is.
+    /// Returns the current lifecycle stage.
     #[must_use]
     pub fn stage(&self) -> Stage {
         self.stage.look(Stage::clone)
     }
 
-    /// Who the node is, once that is known.
+    /// Returns the node's identity once it is known.
     #[must_use]
     pub fn identity(&self) -> Option<Identity> {
         self.identity.get().copied()
     }
 
-    /// Goes on to `next`, unless the node is further already.
+    /// Advances to `next` unless the node has already reached or passed it.
     pub fn advance(&self, next: Stage) {
         if let Some(identity) = next.identity() {
-            // The stages of a node all say the same.
+            // All stages carry the same identity.
             let _ = self.identity.set(identity);
         }
         self.stage.change(|now| {
@@ -195,7 +195,7 @@ impl Shared {
         self.advance(Stage::Stopping);
     }
 
-    /// Whether the node is on its way out.
+    /// Whether the node is shutting down.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.stage.look(|stage| matches!(stage, Stage::Stopping))
@@ -206,7 +206,7 @@ impl Shared {
         self.stage.wait_for(|stage| enough(stage).then(|| stage.clone())).await
     }
 
-    /// What comes of `work`; nothing if the node is asked to stop before, whereupon it is given up.
+    /// Runs `work`; cancels it and returns `None` if shutdown starts first.
     pub async fn unless_stopping<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let stopping = async {
             self.reached(|stage| *stage == Stage::Stopping).await;
@@ -215,7 +215,7 @@ impl Shared {
         futures_lite::future::or(async { Some(work.await) }, stopping).await
     }
 
-    /// Core `core` of `cores` listens.
+    /// Publishes the ports that `core`, one of `cores`, has bound.
     pub fn door_open(&self, cores: usize, core: u16, all: u16, own: u16) {
         self.doors.change(|doors| {
             doors.resize(cores.max(doors.len()), None);
@@ -226,36 +226,35 @@ impl Shared {
         });
     }
 
-    /// Waits until `enough` finds in the doors of all cores (none is known before the first opens) what it looks for. Nothing, if
-    /// the node is asked to stop before.
+    /// Waits until at least one core has published its ports and `enough` returns a value. Returns `None` if shutdown starts first.
     pub async fn doors_of<T>(&self, mut enough: impl FnMut(&[Option<Door>]) -> Option<T>) -> Option<T> {
         self.unless_stopping(self.doors.wait_for(|doors| if doors.is_empty() { None } else { enough(doors) })).await
     }
 
-    /// This node does not know what its cluster knows, or knows it from here on.
+    /// Sets whether this node is catching up on metadata.
     pub fn set_learning(&self, learning: bool) {
         self.learning.store(learning, Ordering::Relaxed);
     }
 
-    /// Whether this node does not know what its cluster knows: clients are told to come later.
+    /// Whether this node is catching up on metadata, during which clients get a retriable error.
     #[must_use]
     pub fn is_learning(&self) -> bool {
         self.learning.load(Ordering::Relaxed)
     }
 
-    /// The disk has come so far.
+    /// Sets the disk generation.
     pub fn set_age(&self, age: Age) {
         self.start.store(age.start, Ordering::Relaxed);
         self.age.store(age.count, Ordering::Relaxed);
     }
 
-    /// How far the disk has come.
+    /// Returns the disk generation.
     #[must_use]
     pub fn age(&self) -> Age {
         Age { count: self.age.load(Ordering::Relaxed), start: self.start.load(Ordering::Relaxed) }
     }
 
-    /// One more core has no request under way.
+    /// Records that one more core has no requests in flight.
     pub fn core_drained(&self) {
         self.drained.change(|n| {
             *n += 1;
@@ -272,7 +271,7 @@ impl Shared {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a core's newest counts.
+    /// Stores a core's latest metrics.
     pub fn report(&self, snapshot: CoreSnapshot) {
         let mut table = self.table();
         table.retain(|s| s.core != snapshot.core);
@@ -280,7 +279,7 @@ impl Shared {
         table.sort_by_key(|s| s.core);
     }
 
-    /// The newest counts of each core.
+    /// Returns the latest metrics of each core.
     #[must_use]
     pub fn snapshots(&self) -> Vec<CoreSnapshot> {
         self.table().clone()

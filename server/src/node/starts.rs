@@ -1,8 +1,6 @@
-//! Replicas of a group begin where its leader does: deleting the oldest records is no entry of the log, so the leader tells the others.
+//! Propagates the leader's log start offset to followers, because record deletion is not a Raft entry.
 //!
-//! The leader deletes the records that retention no longer keeps, and the followers delete them after it. A request to delete records is answered once a majority has deleted them.
-//! A follower that was away learns the start when it is back. A new leader whose log begins earlier than that of a follower takes over the later start: deleted records are not
-//! read again under another leader.
+//! The leader applies retention and the followers trim after it. A request to delete records completes once a majority has trimmed. A follower that was down gets the offset when it returns. A new leader adopts a follower's higher start offset, so deleted records do not reappear after a leader change.
 
 use super::{Core, not_owner, partition::Partition};
 use crate::catalog::Home;
@@ -10,14 +8,14 @@ use millpond_runtime::{FxHashMap, GroupId, NodeId, Offset, Rt, Share, rt::timeou
 use millpond_wire::messages::{Code, Failure, Kind, Starts};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
-/// A node that does not answer within this time is told again later.
+/// Request timeout; the update is retried later.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// What a leader knows of where the replicas elsewhere begin, by group and node: the term in which it was told, and the offset.
+/// The last reported log start offset of each remote replica, with the term of the report, by group and node.
 pub(super) type Known = FxHashMap<(GroupId, NodeId), (u64, Offset)>;
 
 impl<R: Rt> Core<R> {
-    /// Tells other nodes where groups that this core leads begin, if they may not know: of those that are looked at in this turn.
+    /// Sends the log start offsets of those `groups` that this core leads to followers that may not have them.
     pub(super) fn tell_starts(self: &Rc<Self>, groups: &[GroupId]) {
         let mut by_node: BTreeMap<NodeId, Vec<(GroupId, u64, Offset)>> = BTreeMap::new();
         for group in groups {
@@ -35,7 +33,7 @@ impl<R: Rt> Core<R> {
         for (node, starts) in by_node {
             let core = Rc::clone(self);
             self.rt.spawn("tell starts", Share::Background, async move {
-                // Whoever does not answer is told again.
+                // Failures are retried in a later round.
                 let _ = core.tell_node_starts(node, &starts).await;
             });
         }
@@ -53,7 +51,7 @@ impl<R: Rt> Core<R> {
             let there = Offset(*there);
             offsets.push(there);
             if there > *start {
-                // It has deleted more. What lies before that is not to be read under any leader.
+                // The follower has deleted more. Adopt its offset so that no leader serves those records.
                 if let Some(partition) = self.partition(*group) {
                     trim(&partition, there).await?;
                 }
@@ -64,7 +62,7 @@ impl<R: Rt> Core<R> {
         Ok(offsets)
     }
 
-    /// Has the replicas of a group that this core leads begin no earlier than its own, and returns when a majority does.
+    /// Sends a group's log start offset to its followers. Succeeds if a majority of the replicas has applied it.
     pub(super) async fn align(self: &Rc<Self>, group: GroupId) -> Result<(), Failure> {
         let Some((driver, wanted)) = self.wanted(group) else { return Ok(()) };
         let partition = self.partition(group).ok_or_else(|| not_owner(None))?;
@@ -81,7 +79,7 @@ impl<R: Rt> Core<R> {
         Err(Failure::new(Code::MaybeDone, message, "delete them again once the others are back").retry_after(200))
     }
 
-    /// The leader of groups says where they begin: what is here of them begins no earlier. Where each begins here then.
+    /// Applies log start offsets sent by a leader and returns the resulting local start offsets.
     pub async fn hear_starts(self: &Rc<Self>, from: NodeId, starts: Starts) -> Result<Starts, Failure> {
         let mut reply = Starts { groups: starts.groups.clone(), offsets: Vec::with_capacity(starts.groups.len()) };
         for (group, offset) in starts.groups.iter().zip(&starts.offsets) {
@@ -102,7 +100,7 @@ impl<R: Rt> Core<R> {
     }
 }
 
-/// Has a log begin at an offset, as far as it is committed here.
+/// Advances the log start offset to `start`, capped at the local high watermark.
 async fn trim<R: Rt>(partition: &Partition<R>, start: Offset) -> Result<(), Failure> {
     let state = partition.state()?;
     let start = start.min(state.high_watermark);

@@ -1,7 +1,6 @@
-//! Replicas become what the catalog wants: the leader of a group changes its members step by step, and says when it is done.
+//! Reconciles Raft membership with the catalog: each group's leader changes members step by step and reports completion.
 //!
-//! A new replica learns first, and votes once it has nearly all of the log; all that come and go change at once, through a joint configuration.
-//! Then whoever should lead is handed the leadership. Nobody leaves a group that he leads: first another one leads it. The leader of the meta group sees to it that the catalog wants what it should.
+//! A new replica joins as a learner and is promoted once it has nearly caught up. All promotions and removals happen together through a joint configuration. Leadership then moves to the preferred leader. A leader transfers leadership before it is removed. The leader of the meta group keeps the target assignments in the catalog up to date.
 
 use super::{Core, meta::Change, near::Near};
 use crate::catalog::{FOUNDER, Home, META_GROUP, Node, NodeState, Partition, Replica, Replicas};
@@ -10,38 +9,39 @@ use millpond_runtime::{CoreId, GroupId, NodeId, Rt, Share};
 use millpond_wire::messages::{Done, Kind, Moved, MovedGroup, ReplicaInfo};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-/// How often groups are looked at.
+/// Interval between reconciliation ticks.
 const EVERY: Duration = Duration::from_millis(100);
-/// In every so many looks the leader of the meta group looks whether the catalog wants what it should.
+/// Ticks between checks of the target assignments by the leader of the meta group.
 const HEAL_EVERY: u64 = 10;
-/// Each group has its turn to be looked at, and to be handed to the one that should lead, once in so many looks. A prime: what a node leads is every third
-/// group of three nodes, and would have its turn in every third look, more of them than may be handed over at once.
+/// Ticks per round. Each group is checked, and moved to its preferred leader, once per round.
+///
+/// Prime, because in a three-node cluster a node leads every third group. With a common factor those groups would fall on every third tick and exceed the transfer limit.
 const ROUND: u64 = 29;
-/// Members of the meta group that vote; the others learn.
+/// Maximum voters of the meta group; the other members are learners.
 const META_VOTERS: usize = 5;
-/// Groups whose members change at once, per core.
+/// Maximum concurrent membership changes per core.
 const CHANGES_MAX: usize = 4;
-/// How often a node that ends looks whether it still leads something.
+/// Interval at which a stopping node checks for remaining leaderships.
 const LEAVE_LOOK: Duration = Duration::from_millis(10);
-/// Groups handed over in one look.
+/// Maximum leadership transfers per tick.
 const HANDED_OVER: usize = 64;
 
-/// Whether a group has its turn in this look.
+/// Whether a group's periodic check falls on this tick.
 const fn has_turn(group: GroupId, turn: u64) -> bool {
     group.0 % ROUND == turn % ROUND
 }
 
-/// What is to be done about a group.
+/// The next reconciliation step for a group.
 enum Step {
     Nothing,
-    /// Its members change, or are about to.
+    /// Membership changes to propose; empty while waiting for one in progress.
     Change(Vec<Members>),
-    /// It has the members that are wanted.
+    /// The membership matches the target.
     Done,
 }
 
 impl<R: Rt> Core<R> {
-    /// Looks after the groups that this core leads, for as long as the node runs.
+    /// Spawns the task that reconciles the groups led by this core until the node stops.
     pub fn steer(self: &Rc<Self>) {
         let core = Rc::clone(self);
         self.rt.spawn("steer", Share::Serve, async move {
@@ -64,7 +64,7 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    /// The leader of the meta group wants what the catalog should want.
+    /// Repairs the target replica assignments if this node leads the meta group.
     async fn heal(self: &Rc<Self>) {
         if self.partition(META_GROUP).is_none_or(|meta| meta.serves().is_err() || !meta.is_replica()) {
             return;
@@ -91,7 +91,7 @@ impl<R: Rt> Core<R> {
             let Some(status) = driver.status(group) else { continue };
             let me = NodeId(self.identity.node_id);
             if status.leader.is_none() && status.term.0 == 0 && wanted.wanted.first().is_some_and(|first| first.node == me.0) {
-                // It has never had a leader, and this one should be the first.
+                // The group has never had a leader and this node is the preferred one.
                 driver.campaign(group);
                 self.look_again(group);
                 continue;
@@ -148,12 +148,12 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Has a group looked at in the next look.
+    /// Queues a group for the next tick.
     pub(super) fn look_again(&self, group: GroupId) {
         self.cluster.unsettled.borrow_mut().insert(group);
     }
 
-    /// Groups that may need something, and a part of all others, so that each has its turn every few seconds.
+    /// Returns the queued groups plus a rotating subset of the others, so that each is checked every few seconds.
     fn to_look_at(&self, turn: u64) -> Vec<GroupId> {
         let mut groups = std::mem::take(&mut *self.cluster.unsettled.borrow_mut());
         let hands_over = self.gives_up_leads();
@@ -180,7 +180,7 @@ impl<R: Rt> Core<R> {
         })
     }
 
-    /// What drives a group that is a replica here, and what its replicas are to be.
+    /// Returns the Raft driver and the replica assignment of a replicated group on this core.
     pub(super) fn wanted(&self, group: GroupId) -> Option<(Driver<R>, Replicas)> {
         let catalog = self.catalog.borrow();
         let (topic, number) = catalog.partition_of(group)?;
@@ -189,12 +189,12 @@ impl<R: Rt> Core<R> {
         Some((self.drivers.get(&partition.home)?.clone(), replicas))
     }
 
-    /// Whether this node is to lead nothing that others could.
+    /// Whether this node should transfer away every leadership it can.
     fn gives_up_leads(&self) -> bool {
         self.cluster.ending.get() || self.state_of(self.identity.node_id) != Some(NodeState::In)
     }
 
-    /// Whether a replica may be handed the leadership of a group that is led here.
+    /// Whether a replica is an eligible target for a leadership transfer.
     fn may_lead(&self, driver: &Driver<R>, group: GroupId, replica: &Replica) -> bool {
         replica.node != self.identity.node_id
             && driver.hears(NodeId(replica.node))
@@ -202,13 +202,13 @@ impl<R: Rt> Core<R> {
             && driver.members(group).is_some_and(|members| members.conf.voters.contains(&replica.id))
     }
 
-    /// Hands a group over to the one that should lead. Whether it does.
+    /// Starts a leadership transfer to the preferred leader. Returns whether it started.
     fn hand_back(&self, driver: &Driver<R>, group: GroupId, wanted: &Replicas, status: &Status) -> bool {
         let Some(first) = wanted.wanted.first().filter(|first| self.may_lead(driver, group, first)) else { return false };
         transfer(driver, group, first, status)
     }
 
-    /// Hands a group over to any other replica that stays, spread over those that have as much. Whether it does.
+    /// Starts a leadership transfer to the most up-to-date remaining replica, spreading ties. Returns whether it started.
     fn hand_over(&self, driver: &Driver<R>, group: GroupId, wanted: &Replicas, status: &Status) -> bool {
         let Some(matched) = driver.matched(group) else { return false };
         let mut others: Vec<&Replica> = wanted.wanted.iter().filter(|r| self.may_lead(driver, group, r)).collect();
@@ -216,7 +216,7 @@ impl<R: Rt> Core<R> {
         others.into_iter().any(|to| transfer(driver, group, to, status))
     }
 
-    /// This node ends: hands over what this core leads to other nodes, for at most `wait`, so that nobody has to miss a leader first.
+    /// Transfers this core's leaderships at shutdown, for at most `wait`, so that followers need no election timeout.
     pub async fn leave(self: &Rc<Self>, wait: Duration) {
         if self.cluster.others().is_empty() {
             return;
@@ -229,7 +229,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Tells the leader of the meta group of groups: that they have the members that are wanted, or need others. It is told again until the catalog says so.
+    /// Reports completed moves or broken replicas to the leader of the meta group. Callers repeat the report until the catalog reflects it.
     pub(super) async fn tell_meta(self: &Rc<Self>, change: Change, what: &str) {
         let (groups, message) = match &change {
             Change::Moved(groups) => {
@@ -250,7 +250,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Has a node that is drained say how many groups it still leads that others could lead.
+    /// Counts the groups that this core leads and that have other replicas; shows the progress of a drain.
     #[must_use]
     pub fn leads_with_others(&self) -> u64 {
         let here: Vec<GroupId> = self.partitions.borrow().keys().copied().collect();
@@ -261,7 +261,7 @@ impl<R: Rt> Core<R> {
         here.iter().filter(leads).count() as u64
     }
 
-    /// This node, as others are to find it.
+    /// Builds this node's catalog entry.
     #[must_use]
     pub fn own_node(&self, port: u16, ports: &[u16]) -> Node {
         Node {
@@ -278,7 +278,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Whether this node is a part of a cluster with others, or has founded one and is alone.
+    /// Whether this node bootstrapped its cluster.
     #[must_use]
     pub fn is_founder(&self) -> bool {
         self.identity.node_id == FOUNDER
@@ -310,7 +310,7 @@ fn step<R: Rt>(
     if !members.conf.voters_outgoing.is_empty() {
         return Step::Change(Vec::new());
     }
-    // Only a replica that was made the only one by hand knows of others that are no members: all who read its log are to hear that they are gone.
+    // Only a forced recovery leaves known replicas that are not members. Log their removal so that replicas replaying the log see it.
     let is_member = |id: &RaftId| voters.contains(id) || learners.contains(id);
     let ghosts: Vec<Members> = members.nodes.keys().filter(|id| !is_member(id)).map(|id| Members::Remove(*id)).collect();
     if !ghosts.is_empty() {
@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_leads_is_spread_over_all_turns() {
+    fn led_groups_are_spread_over_all_ticks() {
         for nodes in 1..=12 {
             let leads = (0..1_000 * nodes).map(GroupId).filter(|group| group.0 % nodes == 0);
             let mut turns = [0; ROUND as usize];

@@ -1,7 +1,6 @@
 //! A value that tasks of several cores wait for.
 //!
-//! As tokio's `watch`, but whoever waits is woken in the order of their waiting: `watch` spreads them by chance, and two runs of one seed in the simulator would
-//! differ.
+//! Like tokio's `watch`, but waiters are woken in FIFO order. Tokio wakes them in random order, which would make simulator runs nondeterministic.
 
 use std::{
     pin::pin,
@@ -9,7 +8,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// See the module.
+/// A shared value whose changes can be awaited, with a deterministic wake-up order.
 #[derive(Debug, Default)]
 pub(super) struct Told<T> {
     value: Mutex<T>,
@@ -25,12 +24,12 @@ impl<T> Told<T> {
         self.value.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the value.
+    /// Calls `f` with the current value.
     pub(super) fn look<U>(&self, look: impl FnOnce(&T) -> U) -> U {
         look(&self.lock())
     }
 
-    /// Changes the value; whoever waits is told if `change` says that it did.
+    /// Modifies the value and wakes all waiters if `change` returns true.
     pub(super) fn change(&self, change: impl FnOnce(&mut T) -> bool) {
         let changed = change(&mut self.lock());
         if changed {
@@ -38,7 +37,7 @@ impl<T> Told<T> {
         }
     }
 
-    /// Waits until `find` finds in the value what it looks for.
+    /// Waits until `find` returns `Some` for the value.
     pub(super) async fn wait_for<U>(&self, mut find: impl FnMut(&T) -> Option<U>) -> U {
         loop {
             let mut changed = pin!(self.changed.notified());

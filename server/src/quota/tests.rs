@@ -16,7 +16,7 @@ fn without_limits_nothing_is_counted() {
 }
 
 #[test]
-fn a_second_of_the_rate_is_free_and_the_rest_is_waited_for() {
+fn traffic_beyond_a_one_second_burst_is_throttled() {
     let mut quotas = limited(1000, 0);
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0);
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 500), 500);
@@ -27,7 +27,7 @@ fn a_second_of_the_rate_is_free_and_the_rest_is_waited_for() {
 }
 
 #[test]
-fn whoever_obeys_gets_the_rate() {
+fn client_that_obeys_throttling_gets_the_rate() {
     let mut quotas = limited(10_000, 0);
     let (mut now, mut sent) = (0, 0u64);
     while now < 100_000 * MS {
@@ -39,7 +39,7 @@ fn whoever_obeys_gets_the_rate() {
 }
 
 #[test]
-fn an_own_quota_replaces_the_default_and_can_be_taken_away() {
+fn client_quota_overrides_the_default_and_can_be_removed() {
     let mut quotas = limited(10, 10);
     quotas.set(&Whose::client("a"), Quota { produce_bytes_per_s: 1_000_000, fetch_bytes_per_s: 0 });
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0);
@@ -50,9 +50,9 @@ fn an_own_quota_replaces_the_default_and_can_be_taken_away() {
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0, "there is no default any more");
 }
 
-/// Each quota is taken away in Kafka's order, and the next one holds.
+/// Removes the quotas in Kafka's order of precedence and checks that the next one applies.
 #[test]
-fn the_narrowest_quota_holds() {
+fn most_specific_quota_applies() {
     let whose = |user: Option<&str>, client: Option<&str>| Whose { user: user.map(Into::into), client: client.map(Into::into) };
     let order = [
         whose(Some("ann"), Some("app")),
@@ -67,7 +67,7 @@ fn the_narrowest_quota_holds() {
     let mut quotas = Quotas::new();
     for (n, whose) in order.iter().enumerate() {
         quotas.set(whose, Quota { produce_bytes_per_s: 1000 * (n as u64 + 1), fetch_bytes_per_s: 0 });
-        // Those of others never hold.
+        // Quotas of other users never apply.
         quotas.set(&Whose { user: Some("bob".into()), ..whose.clone() }, Quota { produce_bytes_per_s: 1, fetch_bytes_per_s: 1 });
     }
     for (n, whose) in order.iter().enumerate() {
@@ -79,7 +79,7 @@ fn the_narrowest_quota_holds() {
 }
 
 #[test]
-fn the_clients_of_a_user_share_what_is_theirs() {
+fn clients_of_a_user_share_one_bucket() {
     let mut quotas = Quotas::new();
     quotas.set(&Whose { user: Some(String::new()), client: None }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
     assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0);
@@ -91,14 +91,14 @@ fn the_clients_of_a_user_share_what_is_theirs() {
 }
 
 #[test]
-fn the_table_is_bounded_and_debtors_stay() {
+fn table_is_bounded_and_keeps_buckets_with_debt() {
     let mut quotas = limited(1000, 0);
     assert!(quotas.charge(0, ("", "debtor"), Direction::Produce, 1_000_000) > 0);
     for i in 0..CLIENTS_MAX - 1 {
         quotas.charge(0, ("", &format!("c{i}")), Direction::Produce, 100);
     }
     assert_eq!(quotas.clients(), CLIENTS_MAX);
-    // At the same instant everybody owes: the newcomers share a bucket.
+    // All buckets still have debt, so new clients share one bucket.
     assert_eq!(quotas.charge(0, ("", "x"), Direction::Produce, 1000), 0);
     assert!(quotas.charge(0, ("", "y"), Direction::Produce, 1000) > 0);
     assert_eq!(quotas.clients(), CLIENTS_MAX);

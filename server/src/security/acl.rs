@@ -1,11 +1,8 @@
-//! Who may do what to which resource (KIP-11, KIP-290), as Kafka's StandardAuthorizer decides it.
+//! Access control lists (KIP-11, KIP-290), evaluated like Kafka's StandardAuthorizer.
 //!
-//! An ACL lets a principal do an operation, or forbids it, on resources of a type whose name is this one, begins so, or is any. Forbidding wins over
-//! letting, and what nobody lets is forbidden. Who may read, write, delete or alter something may have it described, too; who may alter settings may
-//! read them.
+//! An ACL allows or denies a principal an operation on resources of one type, matched by literal name, prefix or wildcard. Deny takes precedence over allow, and the default is deny. Read, Write, Delete and Alter imply Describe; AlterConfigs implies DescribeConfigs.
 //!
-//! Rules are filed by type, then by principal, then by name, so that a check looks at the rules of one principal (and at those for everybody) that have
-//! to do with the resource, and at no others, however many there are.
+//! Rules are indexed by resource type, then principal, then name. A check visits only the rules of the principal (and of the wildcard principal) that match the resource, regardless of the total number of ACLs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,9 +12,9 @@ use std::{
 
 /// The one resource of type [`ResourceType::Cluster`].
 pub const CLUSTER: &str = "kafka-cluster";
-/// Stands for every name, host or user.
+/// Wildcard that matches every name, host or user.
 pub const ANY: &str = "*";
-/// Everybody.
+/// The wildcard principal.
 const EVERYBODY: &str = "User:*";
 /// Longest name of a resource, in bytes.
 pub const RESOURCE_BYTES_MAX: usize = 255;
@@ -31,28 +28,28 @@ macro_rules! numbered {
         pub enum $name { $($(#[$each])* $variant = $number,)* }
 
         impl $name {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Kafka's number for it.
+            /// Returns the code used in the Kafka protocol.
             #[must_use]
             pub fn number(self) -> i8 {
                 self as i8
             }
 
-            /// The one of this number.
+            /// Returns the variant with this Kafka protocol code.
             #[must_use]
             pub fn of_number(number: i8) -> Option<Self> {
                 Self::ALL.iter().copied().find(|one| one.number() == number)
             }
 
-            /// As it is written down.
+            /// Returns the name used in stored records.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
 
-            /// The one that is written so.
+            /// Returns the variant with this name.
             #[must_use]
             pub fn of_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|one| one.name() == name)
@@ -62,7 +59,7 @@ macro_rules! numbered {
 }
 
 numbered! {
-    /// What a resource is.
+    /// Type of resource that an ACL applies to.
     ResourceType {
         /// A topic.
         Topic = 2 "topic",
@@ -72,27 +69,27 @@ numbered! {
         Cluster = 4 "cluster",
         /// A transactional id.
         TransactionalId = 5 "transactional-id",
-        /// A delegation token; there are none, so nothing comes of it.
+        /// A delegation token. Tokens are not supported, so such ACLs have no effect.
         DelegationToken = 6 "delegation-token",
-        /// A user, whose tokens these would be; the same.
+        /// A user, as the owner of delegation tokens. Such ACLs have no effect.
         User = 7 "user",
     }
 }
 
 numbered! {
-    /// How the name of an ACL is meant.
+    /// Pattern type of an ACL's resource name.
     Pattern {
-        /// As it is; [`ANY`] for all names.
+        /// Matches the exact name; [`ANY`] matches all names.
         Literal = 3 "literal",
-        /// As a beginning.
+        /// Matches names with this prefix.
         Prefixed = 4 "prefixed",
     }
 }
 
 numbered! {
-    /// What is done to a resource.
+    /// An operation on a resource.
     Operation {
-        /// Whatever there is.
+        /// All operations.
         All = 2 "all",
         /// Read.
         Read = 3 "read",
@@ -104,31 +101,31 @@ numbered! {
         Delete = 6 "delete",
         /// Alter.
         Alter = 7 "alter",
-        /// Have it described.
+        /// Describe.
         Describe = 8 "describe",
-        /// What nodes do among themselves.
+        /// Inter-broker operations.
         ClusterAction = 9 "cluster-action",
         /// Read its settings.
         DescribeConfigs = 10 "describe-configs",
         /// Change its settings.
         AlterConfigs = 11 "alter-configs",
-        /// Write so that nothing is there twice; who may write to a topic may do that.
+        /// Produce idempotently. Implied by Write on any topic.
         IdempotentWrite = 12 "idempotent-write",
-        /// Make delegation tokens.
+        /// Create delegation tokens.
         CreateTokens = 13 "create-tokens",
-        /// Have delegation tokens described.
+        /// Describe delegation tokens.
         DescribeTokens = 14 "describe-tokens",
-        /// Prepare a transaction, to be ended by others.
+        /// Prepare a transaction for completion by an external coordinator.
         TwoPhaseCommit = 15 "two-phase-commit",
     }
 }
 
 numbered! {
-    /// Whether an ACL lets or forbids.
+    /// Permission type of an ACL.
     Permission {
-        /// It forbids.
+        /// Denies the operation.
         Deny = 2 "deny",
-        /// It lets.
+        /// Allows the operation.
         Allow = 3 "allow",
     }
 }
@@ -155,24 +152,26 @@ impl ResourceType {
 /// One ACL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Acl {
-    /// What the resource is.
+    /// Resource type.
     pub resource: ResourceType,
-    /// Its name, or how that begins.
+    /// Resource name or prefix.
     pub name: String,
-    /// Which of the two.
+    /// Whether `name` is a literal or a prefix.
     pub pattern: Pattern,
-    /// `User:` and a name, or [`ANY`] for everybody.
+    /// `User:` followed by a name, or by [`ANY`] for all users.
     pub principal: String,
     /// An address, or [`ANY`].
     pub host: String,
-    /// What is done.
+    /// The operation.
     pub operation: Operation,
-    /// Whether it may be.
+    /// Whether the operation is allowed or denied.
     pub permission: Permission,
 }
 
 impl Acl {
-    /// The same as it is kept, or why it cannot be. What could never fit anything is refused: a rule that forbids should.
+    /// Validates the ACL and returns its canonical form.
+    ///
+    /// An ACL that could never match is rejected, so that a deny rule is never silently ineffective.
     pub fn checked(mut self) -> Result<Self, &'static str> {
         let is_text = |text: &str, max: usize| (1..=max).contains(&text.len()) && !text.chars().any(char::is_control);
         if !is_text(&self.name, RESOURCE_BYTES_MAX) {
@@ -190,44 +189,44 @@ impl Acl {
     }
 }
 
-/// A host as it is written here: of an address there are several texts.
+/// Returns the canonical form of a host, since one IP address has several spellings.
 fn host(text: &str) -> Option<String> {
     if text == ANY { Some(text.to_owned()) } else { Some(text.parse::<IpAddr>().ok()?.to_canonical().to_string()) }
 }
 
-/// Which ACLs are meant; what is not given does not matter.
+/// Filter that selects ACLs. A field that is `None` matches anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// What the resource is.
+    /// Resource type.
     pub resource: Option<ResourceType>,
-    /// Its name.
+    /// Resource name.
     pub name: Option<String>,
-    /// How the name is meant.
+    /// Matching mode for `name`.
     pub pattern: Meant,
     /// The principal.
     pub principal: Option<String>,
     /// The host.
     pub host: Option<String>,
-    /// What is done.
+    /// The operation.
     pub operation: Option<Operation>,
-    /// Whether it may be.
+    /// The permission type.
     pub permission: Option<Permission>,
 }
 
-/// How the name of a filter is meant.
+/// Matching mode for the resource name of a filter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Meant {
-    /// ACLs of any pattern that have it.
+    /// ACLs with exactly this name and any pattern type.
     #[default]
     Any,
-    /// ACLs that have to do with a resource of this name.
+    /// ACLs that apply to a resource with this name.
     Match,
-    /// ACLs of this pattern that have it.
+    /// ACLs with exactly this name and pattern type.
     As(Pattern),
 }
 
 impl Filter {
-    /// Whether an ACL is meant.
+    /// Returns whether the filter matches `acl`.
     #[must_use]
     pub fn means(&self, acl: &Acl) -> bool {
         fn same<T: PartialEq + ?Sized>(wanted: Option<&T>, is: &T) -> bool {
@@ -253,7 +252,7 @@ impl Filter {
     }
 }
 
-/// A rule of one principal about one name.
+/// A rule for one principal and one resource name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rule {
     host: String,
@@ -267,7 +266,7 @@ impl Rule {
             && (self.operation == Operation::All || self.operation == operation || self.implies(operation))
     }
 
-    /// Whoever may do the one may do the other. Whoever may not do the one may do the other, too.
+    /// Returns whether this rule implicitly allows `operation`. Deny rules imply nothing.
     fn implies(&self, operation: Operation) -> bool {
         self.permission == Permission::Allow
             && match operation {
@@ -280,7 +279,7 @@ impl Rule {
     }
 }
 
-/// Rules of one principal, by names of one pattern.
+/// Rules of one principal and pattern type, keyed by resource name.
 type Named = BTreeMap<String, BTreeSet<Rule>>;
 
 /// Rules of one principal about resources of one type.
@@ -298,22 +297,23 @@ impl Rules {
         }
     }
 
-    /// All rules that have to do with a resource of this name.
+    /// Returns all rules that apply to a resource with this name.
     fn about(&self, name: &str) -> impl Iterator<Item = &Rule> {
         let literal = [self.literal.get(name), self.literal.get(ANY).filter(|_| name != ANY)];
         literal.into_iter().flatten().flatten().chain(beginnings(&self.prefixed, name).flatten())
     }
 }
 
-/// The rules for each beginning of a name, from the longest on. It goes from each that it finds, or misses, to what the two have in common, so it looks as
-/// often as there are such beginnings and ends of common parts, and not at all others.
+/// Returns the rules for each prefix of `name`, longest first.
+///
+/// After each lookup the search continues from the common prefix of `name` and the key found. The number of lookups thus depends on the matching and common prefixes, not on the total number of keys.
 fn beginnings<'a>(prefixed: &'a Named, name: &str) -> impl Iterator<Item = &'a BTreeSet<Rule>> {
     let mut end = name.len();
     std::iter::from_fn(move || {
         while end > 0 {
             let (beginning, rules) = prefixed.range::<str, _>((Bound::Unbounded, Bound::Included(&name[..end]))).next_back()?;
             if name.starts_with(&**beginning) {
-                // Whatever else is a beginning is shorter.
+                // Any further matching prefix is shorter.
                 end = name.floor_char_boundary(beginning.len().saturating_sub(1));
                 return Some(rules);
             }
@@ -332,7 +332,7 @@ pub struct Acls {
 }
 
 impl Acls {
-    /// Whether a principal may do something to a resource, from a host. Without an ACL that lets it, it may not.
+    /// Returns whether `principal`, connecting from `host`, may perform `operation` on a resource. The default is deny.
     #[must_use]
     pub fn allows(&self, principal: &str, host: &str, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let mut allowed = false;
@@ -345,7 +345,7 @@ impl Acls {
         allowed
     }
 
-    /// Whether there may be a resource of this type to which a principal may do something: one of which that is allowed and not forbidden.
+    /// Returns whether `principal` may perform `operation` on at least one possible resource of this type.
     #[must_use]
     pub fn allows_some(&self, principal: &str, host: &str, operation: Operation, resource: ResourceType) -> bool {
         let speaks =
@@ -355,7 +355,7 @@ impl Acls {
                 let denies = |rules: &BTreeSet<Rule>| speaks(rules, Permission::Deny);
                 let all = rules.literal.get(ANY).is_some_and(denies);
                 let same = pattern == Pattern::Literal && rules.literal.get(name).is_some_and(denies);
-                // Of all names only those that begin so are forbidden: others are left.
+                // A prefix deny does not cancel a wildcard allow: other names remain allowed.
                 let is_every = pattern == Pattern::Literal && name == ANY;
                 all || same || (!is_every && beginnings(&rules.prefixed, name).any(denies))
             })
@@ -367,37 +367,37 @@ impl Acls {
         })
     }
 
-    /// The rules of a principal, and those of everybody.
+    /// Returns the rules of `principal` and of the wildcard principal.
     fn of(&self, principal: &str, resource: ResourceType) -> impl Iterator<Item = &Rules> {
         let rules = self.rules.get(&resource);
         let own = rules.and_then(|rules| rules.get(principal)).filter(|_| principal != EVERYBODY);
         own.into_iter().chain(rules.and_then(|rules| rules.get(EVERYBODY)))
     }
 
-    /// How many there are.
+    /// Returns the number of ACLs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no ACLs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// Whether this one is there.
+    /// Returns whether `acl` is present.
     #[must_use]
     pub fn contains(&self, acl: &Acl) -> bool {
         self.all.contains(acl)
     }
 
-    /// All of them, those of one resource behind each other.
+    /// Iterates over all ACLs, grouped by resource.
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
         self.all.iter()
     }
 
-    /// Adds one, if it is not there.
+    /// Adds an ACL unless it is already present.
     pub fn insert(&mut self, acl: Acl) {
         let Acl { resource, name, pattern, principal, host, operation, permission } = acl.clone();
         let rules = self.rules.entry(resource).or_default().entry(principal).or_default();
@@ -405,7 +405,7 @@ impl Acls {
         self.all.insert(acl);
     }
 
-    /// Takes one away, if it is there.
+    /// Removes an ACL if it is present.
     pub fn remove(&mut self, acl: &Acl) {
         if !self.all.remove(acl) {
             return;

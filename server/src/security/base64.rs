@@ -1,4 +1,4 @@
-//! Base64 as RFC 4648 has it, with padding, strictly: there is one text for each string of bytes, and nothing else is taken.
+//! Strict, padded Base64 (RFC 4648). Only the canonical encoding is accepted.
 
 use ::base64::{Engine, prelude::BASE64_STANDARD};
 
@@ -6,7 +6,7 @@ pub(super) fn encode(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// Nothing, if it is not the text of any bytes.
+/// Returns `None` if `text` is not canonical Base64.
 pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
     BASE64_STANDARD.decode(text).ok()
 }
@@ -17,7 +17,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn texts_of_the_rfc() {
+    fn rfc_test_vectors() {
         for (bytes, text) in
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg=="), ("fooba", "Zm9vYmE="), ("foobar", "Zm9vYmFy")]
         {
@@ -31,12 +31,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_written_is_read(bytes: Vec<u8>) {
+        fn encoding_round_trips(bytes: Vec<u8>) {
             prop_assert_eq!(decode(&encode(&bytes)), Some(bytes));
         }
 
         #[test]
-        fn whatever_is_read_is_written_so(text in "[A-Za-z0-9+/=]{0,12}|.{0,12}") {
+        fn only_canonical_encodings_decode(text in "[A-Za-z0-9+/=]{0,12}|.{0,12}") {
             if let Some(bytes) = decode(&text) {
                 prop_assert_eq!(encode(&bytes), text);
             }

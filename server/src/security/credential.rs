@@ -1,4 +1,4 @@
-//! What is kept of a password (RFC 5802, section 3): not the password, and nothing that one could log in with.
+//! Stored SCRAM credentials (RFC 5802, section 3). They contain neither the password nor anything sufficient to log in.
 //!
 //! ```text
 //!   salted password = PBKDF2(password, salt, iterations)
@@ -6,16 +6,16 @@
 //!   server key = HMAC(salted password, "Server Key")
 //! ```
 //!
-//! Whoever knows the password can make the client key, and shows that he can; the stored key is enough to tell.
+//! A client proves that it can derive the client key from the password. The stored key is enough to verify that proof.
 
 use ring::{digest, hmac, pbkdf2};
 use std::{fmt, num::NonZeroU32};
 
-/// Fewest iterations, as in Kafka.
+/// Minimum iteration count, as in Kafka.
 pub const ITERATIONS_MIN: u32 = 4_096;
-/// Most, as in Kafka.
+/// Maximum iteration count, as in Kafka.
 pub const ITERATIONS_MAX: u32 = 16_384;
-/// Iterations if nobody says.
+/// Default iteration count.
 pub const ITERATIONS_DEFAULT: u32 = 15_000;
 /// Longest salt, in bytes.
 pub const SALT_BYTES_MAX: usize = 128;
@@ -24,23 +24,23 @@ pub const USER_BYTES_MAX: usize = 255;
 /// Longest password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1_024;
 
-/// A salt that we make ourselves, in bytes.
+/// Length of a server-generated salt, in bytes.
 const SALT_BYTES: usize = 24;
 
-/// How a client shows that it knows a password.
+/// A SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mechanism {
     /// RFC 7677.
     ScramSha256,
-    /// The same with the longer digest.
+    /// SCRAM with SHA-512.
     ScramSha512,
 }
 
 impl Mechanism {
-    /// All of them, as they are preferred.
+    /// All mechanisms, in order of preference.
     pub const ALL: [Self; 2] = [Self::ScramSha512, Self::ScramSha256];
 
-    /// As Kafka and SASL call it.
+    /// Returns the SASL mechanism name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -49,13 +49,13 @@ impl Mechanism {
         }
     }
 
-    /// The one of this name.
+    /// Returns the mechanism with this SASL name.
     #[must_use]
     pub fn of_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 
-    /// Kafka's number for it.
+    /// Returns the code used in the Kafka protocol.
     #[must_use]
     pub fn number(self) -> i8 {
         match self {
@@ -64,13 +64,13 @@ impl Mechanism {
         }
     }
 
-    /// The one of this number.
+    /// Returns the mechanism with this Kafka protocol code.
     #[must_use]
     pub fn of_number(number: i8) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.number() == number)
     }
 
-    /// Bytes of a key.
+    /// Returns the key length, in bytes.
     #[must_use]
     pub fn key_bytes(self) -> usize {
         self.digest().output_len()
@@ -99,20 +99,20 @@ impl Mechanism {
     }
 }
 
-/// What is kept of a user's password, for one mechanism.
+/// A user's stored credential for one mechanism.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// Goes into the password's key, so that equal passwords have different ones.
+    /// Salt for key derivation, so that equal passwords yield different keys.
     pub salt: Vec<u8>,
-    /// How dear a guess is.
+    /// PBKDF2 iteration count, which sets the cost of a guess.
     pub iterations: u32,
-    /// Tells who knows the password.
+    /// Key that verifies the client's proof.
     pub stored_key: Vec<u8>,
-    /// Shows the client that the server knows it.
+    /// Key that authenticates the server to the client.
     pub server_key: Vec<u8>,
 }
 
-/// Its keys are nobody's business.
+/// Omits the keys, which are secret.
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credential").field("iterations", &self.iterations).finish_non_exhaustive()
@@ -120,14 +120,14 @@ impl fmt::Debug for Credential {
 }
 
 impl Credential {
-    /// That of a password, with a salt of its own. Takes milliseconds.
+    /// Derives a credential from a password and a random salt. Takes milliseconds of CPU time.
     #[must_use]
     pub fn of_password(mechanism: Mechanism, password: &[u8], iterations: NonZeroU32) -> Self {
         let salt = super::random::<SALT_BYTES>().to_vec();
         Self::of_salted(mechanism, &salted(mechanism, password, &salt, iterations), salt, iterations.get())
     }
 
-    /// That of a password which was salted already, as Kafka's tools send it.
+    /// Builds a credential from a salted password, as sent by Kafka's tools.
     #[must_use]
     pub fn of_salted(mechanism: Mechanism, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Self {
         let client_key = mechanism.hmac(salted, b"Client Key");
@@ -139,7 +139,7 @@ impl Credential {
         }
     }
 
-    /// Why it cannot be kept, if it cannot.
+    /// Returns the reason why the credential is invalid, if it is.
     #[must_use]
     pub fn fault(&self, mechanism: Mechanism) -> Option<String> {
         if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&self.iterations) {
@@ -160,7 +160,7 @@ fn salted(mechanism: Mechanism, password: &[u8], salt: &[u8], iterations: NonZer
     salted
 }
 
-/// Whether this is the password, in a time that does not tell how nearly. Takes milliseconds.
+/// Verifies a password with a constant-time comparison. Takes milliseconds of CPU time.
 #[must_use]
 pub fn check_password(credential: &Credential, mechanism: Mechanism, password: &[u8]) -> bool {
     let Some(iterations) = NonZeroU32::new(credential.iterations) else { return false };
@@ -172,20 +172,21 @@ pub fn check_password(credential: &Credential, mechanism: Mechanism, password: &
     is_client_key(credential, mechanism, client_key.as_ref())
 }
 
-/// Whether this is the client key of a password, in a time that does not tell how nearly.
+/// Verifies a client key against the stored key in constant time.
 pub(super) fn is_client_key(credential: &Credential, mechanism: Mechanism, client_key: &[u8]) -> bool {
     let shown = digest::digest(mechanism.digest(), client_key);
-    // Keyed by what nobody knows, so that there is nothing to be learnt of how far the two agree; and compared in constant time.
+    // Compare HMACs under a random key, in constant time, so that timing does not reveal how many bytes match.
     let key = hmac::Key::new(hmac::HMAC_SHA256, &super::random::<32>());
     hmac::verify(&key, shown.as_ref(), hmac::sign(&key, &credential.stored_key).as_ref()).is_ok()
 }
 
-/// Credentials of users that there are not: whoever tries names should not learn which of them are users. The same name has the same salt each time, by a
-/// secret; no password belongs to it.
+/// Generator of fake credentials for unknown users, which prevents user name enumeration.
+///
+/// The salt is derived from a secret, so it is stable for each name. No password matches a fake credential.
 #[derive(Clone)]
 pub struct Strangers {
     secret: hmac::Key,
-    /// Iterations of the users that there are; empty for the default.
+    /// Iteration counts of the real users; empty for the default.
     iterations: Vec<u32>,
 }
 
@@ -196,26 +197,26 @@ impl fmt::Debug for Strangers {
 }
 
 impl Strangers {
-    /// By this secret; nodes of one cluster that share it cannot be told apart.
+    /// Creates a generator keyed by `secret`. Nodes that share the secret generate identical credentials.
     #[must_use]
     pub fn new(secret: &[u8; 32]) -> Self {
         Self { secret: hmac::Key::new(hmac::HMAC_SHA512, secret), iterations: Vec::new() }
     }
 
-    /// The same among users with these iterations: a number that no user has, or that all others have, would tell a stranger.
+    /// Returns a copy that picks from the real users' iteration counts, so that the count does not reveal whether a user exists.
     #[must_use]
     pub fn among(&self, iterations: impl Iterator<Item = u32>) -> Self {
         Self { secret: self.secret.clone(), iterations: iterations.collect() }
     }
 
-    /// A number that belongs to `what` and cannot be guessed.
+    /// Returns a stable, unpredictable hash of `what`.
     #[must_use]
     pub fn number_of(&self, what: &str) -> u64 {
         let tag = hmac::sign(&self.secret, what.as_bytes());
         tag.as_ref().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
-    /// What a user of this name might have.
+    /// Returns a plausible fake credential for `user`.
     #[must_use]
     pub fn credential(&self, mechanism: Mechanism, user: &str) -> Credential {
         let made = |what: &str| hmac::sign(&self.secret, format!("{what} {} {user}", mechanism.name()).as_bytes()).as_ref().to_vec();
@@ -229,7 +230,7 @@ impl Strangers {
         Credential {
             salt: cut(made("salt"), SALT_BYTES),
             iterations,
-            // A digest of something that nobody will find.
+            // A digest with no known preimage.
             stored_key: cut(made("stored"), key_bytes),
             server_key: cut(made("server"), key_bytes),
         }

@@ -1,10 +1,12 @@
-//! Who somebody is, and what he may do: what is kept of a user's password, how a client shows that it knows it, and who may do what to which resource.
+//! Authentication and authorization: stored credentials, SCRAM and ACLs.
 //!
-//! Nothing here waits, reads a socket or knows of connections. Deriving a key from a password takes milliseconds of a CPU on purpose, so whoever calls
-//! [`Credential::of_password`] or [`check_password`] does that beside the cores (`Rt::offload`).
+//! This module does no I/O and knows nothing about connections. Key derivation deliberately takes milliseconds of CPU time, so callers run [`Credential::of_password`] and [`check_password`] off the cores (`Rt::offload`).
 //!
-//! In reading order: [`credential`] what is kept · [`scram`] the exchange · [`base64`] how its bytes are written · [`principal`] which user a
-//! certificate stands for · [`acl`] who may do what.
+//! - [`credential`]: stored credentials
+//! - [`scram`]: the SCRAM exchange
+//! - [`base64`]: the encoding that SCRAM uses
+//! - [`principal`]: mapping of certificates to users
+//! - [`acl`]: access control lists
 
 pub mod acl;
 mod base64;
@@ -21,11 +23,13 @@ pub use scram::{MESSAGE_BYTES_MAX, Refused, Scram};
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Bytes that nobody can guess: salts, nonces, secrets. From the system and not from `Rt::rand`, whose numbers follow from a seed.
+/// Returns cryptographically secure random bytes for salts, nonces and secrets.
+///
+/// Uses the operating system's generator, because `Rt::rand` is determined by a seed.
 ///
 /// # Panics
 ///
-/// If the system has no randomness to give: nothing could be kept secret then.
+/// If the system's generator fails, since no secret can be generated without it.
 #[must_use]
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
@@ -33,7 +37,7 @@ pub fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// A nonce of an exchange, as it travels.
+/// Returns a fresh Base64-encoded SCRAM nonce.
 #[must_use]
 pub fn nonce() -> String {
     base64::encode(&random::<18>())

@@ -1,21 +1,22 @@
-//! Which user a certificate's name stands for, by rules as Kafka has them (`ssl.principal.mapping.rules`, KIP-371).
+//! Mapping of a certificate's distinguished name to a user, as by Kafka's `ssl.principal.mapping.rules` (KIP-371).
 
 use regex::Regex;
 use std::str::FromStr;
 
-/// The longest name of such a user, in bytes: it is kept with each connection.
+/// Maximum length of a mapped user name, in bytes. Each connection stores one.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// Rules, of which the first that fits decides. Without any, the name itself is the user.
+/// Ordered mapping rules; the first match wins. Without rules, the distinguished name is the user name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrincipalRules(pub Vec<Rule>);
 
-/// `DEFAULT`, or `RULE:pattern/replacement/` with an `L` or `U` behind it for lower or upper case. The pattern has to fit the whole name; it is read as Rust's `regex`
-/// does. `$1` stands for its first group.
+/// One mapping rule: `DEFAULT`, or `RULE:pattern/replacement/` optionally followed by `L` or `U` for lower or upper case.
+///
+/// The pattern uses the syntax of the `regex` crate and must match the whole name. `$1` refers to its first capture group.
 #[derive(Clone, Debug)]
 pub struct Rule {
     text: String,
-    /// `None` for the name as it is.
+    /// `None` leaves the name unchanged.
     change: Option<(Regex, String, Case)>,
 }
 
@@ -35,7 +36,7 @@ impl PartialEq for Rule {
 impl Eq for Rule {}
 
 impl PrincipalRules {
-    /// The user of this distinguished name (RFC 2253); nobody if no rule fits, or what comes of it is empty or longer than [`NAME_BYTES_MAX`].
+    /// Maps a distinguished name (RFC 2253) to a user. Returns `None` if no rule matches, or if the result is empty or longer than [`NAME_BYTES_MAX`].
     #[must_use]
     pub fn user(&self, name: &str) -> Option<String> {
         let user = if self.0.is_empty() { Some(name.to_owned()) } else { self.0.iter().find_map(|rule| rule.apply(name)) };
@@ -79,7 +80,7 @@ impl FromStr for Rule {
     }
 }
 
-/// The parts between slashes. One behind a backslash belongs to its part.
+/// Splits `text` at slashes that are not escaped by a backslash.
 fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut chars = text.chars();
@@ -97,7 +98,7 @@ fn split(text: &str) -> Vec<String> {
     parts
 }
 
-/// A replacement as `regex` reads it: a number of a group ends where its digits do.
+/// Converts a replacement to `regex` syntax (`$1` to `${1}`), so that a group reference ends at its last digit.
 fn groups(with: &str) -> String {
     let mut out = String::with_capacity(with.len() + 4);
     let mut rest = with;
@@ -119,9 +120,9 @@ mod tests {
         PrincipalRules(texts.iter().map(|text| text.parse().expect("a rule")).collect())
     }
 
-    /// The examples of Kafka's documentation, and what becomes of names that fit none.
+    /// Covers the examples in Kafka's documentation and names that match no rule.
     #[test]
-    fn the_first_rule_that_fits_decides() {
+    fn first_matching_rule_wins() {
         let name = "CN=serviceuser,OU=ServiceUsers,O=Unknown,L=Unknown,ST=Unknown,C=Unknown";
         assert_eq!(rules(&[]).user(name).as_deref(), Some(name));
         assert_eq!(rules(&[]).user(&"x".repeat(NAME_BYTES_MAX)).map(|user| user.len()), Some(NAME_BYTES_MAX));
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rule_is_refused() {
+    fn invalid_rules_are_rejected() {
         for text in ["", "default", "RULE:", "RULE:a/b", "RULE:a/b/X", "RULE:a/b/L/", "RULE:(/b/", "CN=a"] {
             assert!(text.parse::<Rule>().is_err(), "{text}");
         }

@@ -1,12 +1,11 @@
-//! The server's side of SCRAM (RFC 5802; RFC 7677), without channel binding, as Kafka has it: two messages each way, and nobody says the password.
+//! Server side of SCRAM (RFC 5802, RFC 7677), without channel binding, as in Kafka. Each side sends two messages; the password is never sent.
 //!
 //! ```text
 //!   client: n,,n=user,r=NONCE                     server: r=NONCE+OURS,s=SALT,i=ITERATIONS
 //!   client: c=biws,r=NONCE+OURS,p=PROOF           server: v=SIGNATURE
 //! ```
 //!
-//! What is not told: whether there is such a user. One that there is not goes all the way with a salt made up for it, and fails like a wrong password.
-//! Names and passwords are bytes of UTF-8 and are compared as they are, as Kafka does; RFC 5802 would prepare them (SASLprep).
+//! The exchange does not reveal whether a user exists: an unknown user gets a fake salt and fails at the end as with a wrong password. Names and passwords are compared as raw UTF-8, as in Kafka, without the SASLprep normalization of RFC 5802.
 
 use super::{
     base64,
@@ -18,19 +17,19 @@ pub const MESSAGE_BYTES_MAX: usize = 2_048;
 /// Longest nonce of a client, in bytes.
 const NONCE_BYTES_MAX: usize = 256;
 
-/// Why a client is not who it says, or cannot be told to be.
+/// Reason why SCRAM authentication failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It does not speak SCRAM as we do.
+    /// The message is not valid SCRAM.
     #[error("the message is no SCRAM message that is taken here: {0}")]
     Malformed(&'static str),
-    /// It asks for something that is not done here.
+    /// The client requested an unsupported feature.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
-    /// It wants to act for somebody else.
+    /// The authorization id differs from the user name.
     #[error("a user can only act for himself")]
     OtherUser,
-    /// There is no such user, or that is not his password.
+    /// The user is unknown or the password is wrong.
     #[error("the name or the password is wrong")]
     Wrong,
 }
@@ -41,17 +40,18 @@ pub struct Scram {
     mechanism: Mechanism,
     user: String,
     credential: Credential,
-    /// Whether it is that of a user.
+    /// Whether `credential` belongs to a real user.
     known: bool,
-    /// How the client's second message begins: `c=...,r=...`; or so, from librdkafka before 2.6.1, which puts its own nonce in front once more. Ours is at the end of
-    /// both, which is what counts.
+    /// Accepted prefixes of the client-final message: `c=...,r=...`, and the variant of librdkafka before 2.6.1, which repeats the client nonce. Both end with the server nonce, which is what security depends on.
     expected: [String; 2],
-    /// The first two messages, as they are signed.
+    /// The first two messages, in the form covered by the signature.
     said: String,
 }
 
 impl Scram {
-    /// Takes the client's first message: what to answer, and how to go on. `nonce` is new ([`super::nonce`]); `find` looks up what is kept of a user.
+    /// Handles the client-first message and returns the exchange state and the server-first message.
+    ///
+    /// `nonce` must be fresh ([`super::nonce`]). `find` looks up a user's stored credential.
     pub fn begin(
         mechanism: Mechanism,
         client_first: &[u8],
@@ -70,10 +70,10 @@ impl Scram {
         Ok((Self { mechanism, user, credential, known, expected, said }, answer.into_bytes()))
     }
 
-    /// Takes the client's second message: who it is, and what shows it that we know him.
+    /// Verifies the client-final message and returns the user name and the server-final message.
     pub fn finish(self, client_final: &[u8]) -> Result<(String, Vec<u8>), Refused> {
         let (without_proof, proof) = text(client_final)?.rsplit_once(",p=").ok_or(Refused::Malformed("there is no proof at its end"))?;
-        // Extensions that are not mandatory may come between.
+        // Optional extensions may appear between the nonce and the proof.
         let extensions = self
             .expected
             .iter()
@@ -96,9 +96,9 @@ impl Scram {
 }
 
 struct First<'a> {
-    /// What of it is about the binding and the user to act for.
+    /// The GS2 header: channel binding flag and authorization id.
     header: &'a str,
-    /// The rest.
+    /// The message without the GS2 header.
     bare: &'a str,
     user: String,
     nonce: &'a str,
@@ -114,7 +114,7 @@ fn text(message: &[u8]) -> Result<&str, Refused> {
 fn first(message: &str) -> Result<First<'_>, Refused> {
     let mut parts = message.splitn(3, ',');
     let malformed = |why| Err(Refused::Malformed(why));
-    // `y`: the client could bind and believes that we cannot, which is so.
+    // `y`: the client supports channel binding but assumes, correctly, that the server does not.
     match parts.next() {
         Some("n" | "y") => {}
         Some(binding) if binding.starts_with("p=") => return Err(Refused::Unsupported("channel binding")),
@@ -143,7 +143,7 @@ fn first(message: &str) -> Result<First<'_>, Refused> {
     Ok(First { header, bare, user, nonce })
 }
 
-/// A name as it is written: `,` as `=2C`, `=` as `=3D`.
+/// Unescapes a user name, in which `,` is written as `=2C` and `=` as `=3D`.
 fn name_of(written: &str) -> Result<String, Refused> {
     let mut name = String::with_capacity(written.len());
     let mut rest = written;
@@ -163,7 +163,7 @@ fn name_of(written: &str) -> Result<String, Refused> {
     Ok(name)
 }
 
-/// Extensions, each behind a comma: those that one may leave out are left out, but for Kafka's delegation tokens, whose owner would go in as another user.
+/// Validates extensions, each preceded by a comma. Optional ones are ignored, except Kafka's delegation tokens: ignoring those would authenticate the token's owner as a different user.
 fn check_extensions(extensions: &str) -> Result<(), Refused> {
     let Some(extensions) = extensions.strip_prefix(',') else {
         return if extensions.is_empty() { Ok(()) } else { Err(Refused::Malformed("something where an extension should begin")) };

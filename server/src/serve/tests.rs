@@ -2,7 +2,7 @@ use super::*;
 use crate::node::shared::Identity;
 
 #[test]
-fn a_node_says_who_it_is_from_when_it_knows_to_the_end() {
+fn node_reports_its_identity_from_recovery_through_shutdown() {
     let shared = Arc::new(Shared::new());
     let view = View::new(Arc::clone(&shared), 1);
     let who = || (view.about().cluster_id, view.about().node_id);
@@ -18,7 +18,7 @@ fn a_node_says_who_it_is_from_when_it_knows_to_the_end() {
 }
 
 #[test]
-fn a_node_that_learns_says_why_it_is_not_ready() {
+fn node_catching_up_on_metadata_is_not_ready() {
     let shared = Arc::new(Shared::new());
     let view = View::new(Arc::clone(&shared), 1);
     let identity = Identity { cluster_id: 1, node_id: 2, homes: 1 };
@@ -37,7 +37,7 @@ fn a_node_that_learns_says_why_it_is_not_ready() {
 }
 
 #[test]
-fn a_node_that_is_stopped_before_it_knows_says_nothing() {
+fn node_stopped_before_recovery_reports_no_identity() {
     let shared = Arc::new(Shared::new());
     shared.stop();
     assert_eq!(View::new(shared, 1).about().cluster_id, "");

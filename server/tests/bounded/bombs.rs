@@ -1,4 +1,4 @@
-//! Batches that are small and become huge when they are unpacked.
+//! Decompression bombs: small batches that decompress to a huge size.
 
 use crate::{
     honest::Honest,
@@ -10,10 +10,10 @@ use millpond_batch::Compression;
 use millpond_wire::messages::{Code, CreateTopic, Kind, ListOffset, ListOffsets, ListOffsetsReply, Setting, TopicReply};
 use std::time::{Duration, Instant};
 
-/// What comes out of each bomb, in bytes: twice the whole budget. Snappy packs so badly that the frame would be too large.
+/// Decompressed size of each bomb: twice the memory budget. Snappy is excluded because its frame would be too large.
 const BOMB_BYTES: usize = 256 << 20;
 const BOMBS: [Compression; 3] = [Compression::Zstd, Compression::Gzip, Compression::Lz4];
-/// The codecs, and as much as comes out of a batch that is accepted however small it is, in bytes; and more than that where the ratio allows it.
+/// Codecs with a decompressed size in bytes that is still accepted: at any compression ratio, or for Snappy because its ratio is low.
 const LARGE: [(Compression, usize); 4] =
     [(Compression::Zstd, 15 << 20), (Compression::Gzip, 15 << 20), (Compression::Lz4, 15 << 20), (Compression::Snappy, 60 << 20)];
 
@@ -21,9 +21,9 @@ fn setting(name: &str, value: &str) -> Setting {
     Setting { name: name.into(), value: value.into(), is_default: false }
 }
 
-/// Bombs are refused without being unpacked to their end. What is accepted is unpacked again where times are looked up or the topic is compacted.
+/// Bombs are rejected without being fully decompressed. Accepted batches are decompressed again by timestamp lookups and compaction.
 #[test]
-fn bombs_in_batches_do_not_go_off() {
+fn decompression_bombs_do_not_exceed_the_memory_budget() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
@@ -58,7 +58,7 @@ fn bombs_in_batches_do_not_go_off() {
             assert!(reply.results[0].failure.is_none(), "{reply:?}");
         }
     }
-    // Looking for a time reads records.
+    // A timestamp lookup decompresses records.
     let began = Instant::now();
     for _ in 0..5 {
         let at =

@@ -1,5 +1,4 @@
-//! A disk that fills up. The server's own reserve stands for the end of the disk: it is set to a little less than what is free, so that
-//! what the test writes uses it up, and nobody has to fill a real one.
+//! Full-disk behaviour, simulated by setting the server's disk reserve to slightly less than the free space.
 
 use crate::{
     honest::Honest,
@@ -11,18 +10,18 @@ use millpond_batch::{DecompressLimits, records, split};
 use millpond_runtime::sys;
 use millpond_wire::messages::{Code, Fetch, FetchPartition, FetchReply, Kind, ProduceResult};
 
-/// What may be written, about, until the disk counts as full. Other programs use the disk too.
+/// Bytes that can be written before the disk counts as full. Approximate, because other programs use the disk too.
 const LEFT: Bytes = Bytes::mib(400);
-/// By then it must be full, whatever others have deleted meanwhile.
+/// Bytes after which the disk must be full, even if other programs have freed space.
 const WRITTEN_MAX: Bytes = Bytes::mib(4 * 1024);
 const VALUE_BYTES: usize = 120_000;
 
 fn value(number: u64) -> Vec<u8> {
-    // Noise, so that the disk gets all of it.
+    // Incompressible, so that all bytes reach the disk.
     (0..VALUE_BYTES as u64).map(|n| ((n + number).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8).collect()
 }
 
-/// Everything in the partition, from the first record on.
+/// Reads and verifies the whole partition, and returns its end offset.
 fn read_all(client: &mut Client, partition: u32) -> u64 {
     let mut next = 0;
     loop {
@@ -80,7 +79,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
     };
     println!("full after {acked:?} records of {VALUE_BYTES} bytes: {}", refused.failure.as_ref().expect("refused").message);
     check_refused(&refused);
-    // Everything else goes on: what was acknowledged is read, by those who were connected and by others.
+    // Acknowledged records stay readable on existing and new connections.
     honest.reconnect(&node);
     honest.check_all();
     for partition in 0..2 {
@@ -93,12 +92,12 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
     }
     assert!(node.log().contains("the disk is full: appends are refused"));
     node.check_memory();
-    // A crash on a full disk, and a start on it.
+    // Crash and restart with a full disk.
     node.kill();
     node.serve();
     honest.reconnect(&node);
     honest.check_all();
-    // And there is room again.
+    // Restart with free space.
     node.kill();
     node.set_options(&[]);
     node.serve();

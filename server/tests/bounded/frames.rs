@@ -1,4 +1,4 @@
-//! Bytes that are no good frames: halves, monsters, other protocols, crumbs.
+//! Malformed input: partial frames, oversized frames, other protocols, and floods of tiny frames.
 
 use crate::{
     honest::Honest,
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const PUSH: Duration = Duration::from_secs(10);
 
-/// A frame's first bytes: what it claims to be, and what of it comes.
+/// Returns the first `sent` bytes (at least the header) of a frame whose length field is `claimed`.
 fn beginning(claimed: u32, comes: usize) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u32_le(claimed);
@@ -27,7 +27,7 @@ fn beginning(claimed: u32, comes: usize) -> Bytes {
     bytes.freeze()
 }
 
-/// The longest frame that the server takes, as it says itself.
+/// Returns the maximum frame size that the server advertises.
 fn frame_bytes_max(node: &Node) -> u32 {
     let hello = Hello { version_min: VERSION, version_max: VERSION, ..Hello::default() };
     let (welcome, _): (Welcome, _) = Client::silent(&node.address()).get(Kind::Hello, &hello);
@@ -35,9 +35,9 @@ fn frame_bytes_max(node: &Node) -> u32 {
     welcome.frame_bytes_max
 }
 
-/// Whoever says that it is a node has transactions ended, but not in what the system keeps for itself: a marker there would be read back by nobody.
+/// A peer that claims to be a node can end transactions, but not in internal topics, whose replay does not handle markers.
 #[test]
-fn nobody_ends_transactions_in_what_the_system_keeps() {
+fn transactions_cannot_be_ended_in_internal_topics() {
     let mut node = Node::start();
     let ours: Vec<TopicPartitions> =
         ["__consumer_offsets", "__meta"].map(|topic| TopicPartitions { topic: topic.into(), partitions: vec![0] }).into();
@@ -58,9 +58,9 @@ fn nobody_ends_transactions_in_what_the_system_keeps() {
     Client::connect(&node.address()).create("after", 2);
 }
 
-/// Halves of large frames, of small ones, and of heads, on a thousand connections at a time, which then fall silent.
+/// Over a thousand connections send partial headers, small frames or large frames, and then stall.
 #[test]
-fn half_frames_and_silence() {
+fn stalled_partial_frames_use_bounded_memory() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
@@ -97,7 +97,7 @@ fn a_frame_of_two_gibibytes_is_refused_by_its_length() {
         assert!(!failure.advice.is_empty());
         assert!(matches!(client.answer(), Answer::Closed));
     }
-    // The largest that are taken claim their memory by their bytes, not by their heads.
+    // Frames of the maximum size use memory as their bytes arrive, not by their declared length.
     let before = node.resident();
     let mut claims = Crowd::connect(&node, 500);
     claims.give(|_| beginning(limit, 100));
@@ -108,7 +108,7 @@ fn a_frame_of_two_gibibytes_is_refused_by_its_length() {
 }
 
 #[test]
-fn what_is_no_frame_is_refused() {
+fn invalid_frames_are_rejected() {
     let node = Node::start();
     let mut honest = Honest::new(&node);
     let http = b"GET / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: somebody\r\n\r\n".to_vec();
@@ -119,7 +119,7 @@ fn what_is_no_frame_is_refused() {
             let mut client = if greeted { Client::connect(&node.address()) } else { Client::silent(&node.address()) };
             client.write(&bytes);
             if !greeted && what == "kafka" {
-                // It speaks Kafka's protocol, and that has no answer to what is none of its requests.
+                // This is detected as Kafka's protocol, which has no response to a malformed request.
                 assert!(matches!(client.answer(), Answer::Closed), "{what}");
                 continue;
             }
@@ -129,7 +129,7 @@ fn what_is_no_frame_is_refused() {
             assert!(matches!(client.answer(), Answer::Closed), "{what}");
         }
     }
-    // They pour it in without waiting for anything.
+    // Flood the server without reading responses.
     let mut flood = Crowd::silent(&node, 300);
     let noise: Vec<u8> = (0..1_u64 << 20).map(|n| (n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8).collect();
     let noise = Bytes::from(noise);
@@ -142,7 +142,7 @@ fn what_is_no_frame_is_refused() {
 }
 
 #[test]
-fn other_versions_and_other_orders_are_told_what_is_spoken_here() {
+fn unsupported_versions_and_protocol_violations_get_clear_errors() {
     let node = Node::start();
     for (version_min, version_max) in [(0, 0), (VERSION + 1, VERSION + 9), (u32::MAX, u32::MAX)] {
         let mut client = Client::silent(&node.address());
@@ -151,7 +151,7 @@ fn other_versions_and_other_orders_are_told_what_is_spoken_here() {
         assert!(failure.message.contains(&format!("this server {VERSION}")), "{failure:?}");
         assert!(matches!(client.answer(), Answer::Closed));
     }
-    // One that speaks more than we do is fine.
+    // A client that also supports newer versions is accepted.
     let mut client = Client::silent(&node.address());
     assert!(matches!(client.ask(Kind::Hello, &Hello { version_min: 0, version_max: 99, ..Hello::default() }), Answer::Reply(_)));
     let mut hasty = Client::silent(&node.address());
@@ -167,10 +167,10 @@ fn other_versions_and_other_orders_are_told_what_is_spoken_here() {
     let mut unknown = BytesMut::from(&frame(Kind::Ping, &Ping {}, &[])[..]);
     unknown[4..6].copy_from_slice(&999_u16.to_le_bytes());
     newer.write(&unknown);
-    // The answer repeats the kind that we do not know either.
+    // The response echoes the unknown kind, so the test client cannot decode it.
     let text = String::from_utf8_lossy(&newer.rest()).into_owned();
     assert!(text.contains("a frame of kind 999 is unknown"), "{text}");
-    // A message that does not parse costs its sender nothing but an answer.
+    // An unparsable message gets an error response, and the connection stays open.
     let mut garbled = Client::connect(&node.address());
     for kind in [Kind::Produce, Kind::Fetch, Kind::Metadata, Kind::CreateTopic, Kind::GroupHeartbeat, Kind::CommitOffsets] {
         let mut bytes = BytesMut::new();
@@ -187,9 +187,9 @@ fn other_versions_and_other_orders_are_told_what_is_spoken_here() {
     node.check_memory();
 }
 
-/// The smallest frames there are, as many as the sockets take, from clients that do not read; then one byte at a time.
+/// Clients flood the server with minimal frames and never read. Another client then sends one byte at a time.
 #[test]
-fn crumbs() {
+fn flood_of_tiny_frames_uses_bounded_memory() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
@@ -215,9 +215,9 @@ fn crumbs() {
     node.check_memory();
 }
 
-/// Small batches that come in large reads full of something else: what is kept of a read must not keep all of it.
+/// A small batch that arrives in a large read must not pin the whole receive buffer.
 #[test]
-fn a_small_batch_does_not_keep_what_came_with_it() {
+fn small_batch_does_not_pin_its_receive_buffer() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);

@@ -1,4 +1,4 @@
-//! The client that must be served whatever others do: it writes a little, and reads it back.
+//! A well-behaved client that must be served under any abuse. It writes a few records and reads them back.
 
 use crate::{
     node::{CORES, Node},
@@ -9,12 +9,12 @@ use millpond_batch::{DecompressLimits, records, split};
 use millpond_wire::messages::{Fetch, FetchPartition, FetchReply, Kind, ListOffset, ListOffsets, ListOffsetsReply};
 use std::time::{Duration, Instant};
 
-/// How long a small request of an honest client may take on a machine that is busy with the bad ones.
+/// Latency limit for a small request of the honest client while abusive clients load the machine.
 pub(crate) const SERVED_WITHIN: Duration = Duration::from_secs(10);
-/// How many times it writes and reads in one round.
+/// Write and read cycles per round.
 const TIMES: usize = 10;
 
-/// One connection to each core.
+/// A well-behaved client with one connection to each core.
 pub(crate) struct Honest {
     clients: Vec<Client>,
     written: Vec<Vec<u8>>,
@@ -29,12 +29,12 @@ impl Honest {
         Self::again(node, Vec::new())
     }
 
-    /// Connects to a topic that is there, with what it must hold.
+    /// Connects to the existing topic, which must contain the records in `written`.
     fn again(node: &Node, written: Vec<Vec<u8>>) -> Self {
         Self { clients: (0..CORES).map(|core| Client::connect(&node.core(core))).collect(), written }
     }
 
-    /// The same client, connected anew.
+    /// Replaces all connections with new ones.
     pub(crate) fn reconnect(&mut self, node: &Node) {
         *self = Self::again(node, std::mem::take(&mut self.written));
     }
@@ -51,7 +51,7 @@ impl Honest {
             }
             for core in 0..self.clients.len() {
                 let began = Instant::now();
-                // Its partition lives here, or is one hop away.
+                // One partition is local to this core; requests for the other are forwarded.
                 self.write(core);
                 self.read(core, (self.written.len() / 2).saturating_sub(1));
                 worst = worst.max(began.elapsed());
@@ -61,19 +61,19 @@ impl Honest {
         println!("honest: {TIMES} times through each core in {:?}, the slowest took {worst:?}", began.elapsed());
     }
 
-    /// Everything that was ever acknowledged is there, in order.
+    /// Checks that all acknowledged records are present and in order.
     pub(crate) fn check_all(&mut self) {
         self.read(0, 0);
     }
 
-    /// A batch that does not fit into what every connection has, through every core.
+    /// Produces through every core a batch that exceeds the per-connection buffer.
     fn write_large(&mut self) {
         for client in &mut self.clients {
             let began = Instant::now();
             let reply = client.produce("honest-large", 0, &[batch(&[7; 100_000])]);
             assert!(reply.results.iter().all(|r| r.failure.is_none()), "{reply:?}");
             let batch = began.elapsed();
-            // And a message that is long.
+            // Also send a large request message.
             let at = ListOffset { topic: "honest".into(), partition: 0, time_ms: -1, committed: false, leader_epoch: None };
             let (offsets, _): (ListOffsetsReply, _) = client.get(Kind::ListOffsets, &ListOffsets { partitions: vec![at; 1_000] });
             assert!(offsets.results.len() == 1_000 && offsets.results.iter().all(|r| r.failure.is_none()));

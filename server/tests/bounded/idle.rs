@@ -1,4 +1,4 @@
-//! Those who do nothing: they cost little memory each, and no time.
+//! Idle connections and partitions use little memory and almost no CPU.
 
 use crate::{
     honest::Honest,
@@ -37,7 +37,7 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
     node.check_memory();
 }
 
-/// One connection says nothing, another waits for records that do not come.
+/// One connection is idle; another long-polls an empty topic.
 #[test]
 fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
     const WATCHED: Duration = Duration::from_secs(8);
@@ -48,7 +48,7 @@ fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
     let at = |partition| FetchPartition { topic: "quiet".into(), partition, offset: 0, bytes_max: 0, ..FetchPartition::default() };
     let fetch = Fetch { partitions: vec![at(0), at(1)], wait_ms_max: 60_000, ..Fetch::default() };
     waits.write(&frame(Kind::Fetch, &fetch, &[]));
-    // What was begun at the start and for the topic ends.
+    // Let the background work of startup and topic creation finish.
     std::thread::sleep(Duration::from_secs(3));
     let (began, before) = (Instant::now(), node.cpu());
     std::thread::sleep(WATCHED);

@@ -1,13 +1,13 @@
-//! Bounded: whatever clients and disks do to a real server, its memory stays within its budget, others are served,
-//! errors say what is wrong, and nothing acknowledged is lost.
+//! Resource limit tests against a real server.
 //!
-//! Each test starts a server of its own with a small `--memory`, fills its caches, treats it badly, has an honest client write
-//! and read meanwhile, and then asks the system for the largest memory that the process ever had. The bound is the
-//! budget and what the process takes before it serves anybody (its program, its rings, its threads' stacks), which is
-//! measured after the start; nothing else.
+//! With abusive clients or a full disk, memory must stay within the budget, other clients must be served, errors must name the cause, and no acknowledged record may be lost.
 //!
-//! [`node`] the server · [`wire`] a client that does as it is told, and crowds of them · [`honest`] the client that must be served ·
-//! and one module per way to be bad.
+//! Each test starts its own server with a small `--memory`, fills its caches, abuses it while an honest client writes and reads, and then checks the peak RSS. The bound is exactly the budget plus the baseline measured after startup (binary, rings, thread stacks).
+//!
+//! - [`node`]: the server process
+//! - [`wire`]: raw clients, single and in bulk
+//! - [`honest`]: the client that must be served
+//! - other modules: one per kind of abuse
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
 
 mod bombs;

@@ -1,4 +1,4 @@
-//! A `millpond serve` process that is watched: its memory, its time.
+//! A `millpond serve` process with memory and CPU monitoring.
 
 #[path = "../ports/mod.rs"]
 mod ports;
@@ -15,15 +15,15 @@ use std::{
 };
 
 pub(crate) const CORES: u16 = 2;
-/// The least that a server of two cores takes for its budget.
+/// Smallest memory budget that a two-core server accepts.
 pub(crate) const MEMORY: Bytes = Bytes::mib(128);
-/// How long anything may take that depends on the machine more than on us.
+/// Timeout for operations whose duration depends mainly on the machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Lines of the server's log that are shown when a test fails.
 const LOG_LINES: usize = 60;
 
-/// Tests that measure time of the CPU run alone.
+/// Lock that tests hold exclusively while they measure CPU time.
 static MACHINE: RwLock<()> = RwLock::new(());
 
 /// A number of bytes, shown in MiB.
@@ -47,14 +47,14 @@ enum Turn {
     Alone { _held: RwLockWriteGuard<'static, ()> },
 }
 
-/// Killed, and its data removed, when dropped.
+/// A server process. Dropping it kills the process and removes its data.
 pub(crate) struct Node {
     child: Option<Child>,
     data: tempfile::TempDir,
     port: u16,
     memory: Bytes,
     more: Vec<String>,
-    /// What the process took right after its start.
+    /// RSS right after startup.
     base: Bytes,
     _turn: Turn,
 }
@@ -72,26 +72,26 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// One with the smallest budget, that serves.
+    /// Starts a server with the smallest memory budget.
     pub(crate) fn start() -> Self {
         Self::with(MEMORY, &[])
     }
 
-    /// One with this budget and more options.
+    /// Starts a server with the given budget and extra arguments.
     pub(crate) fn with(memory: Bytes, more: &[&str]) -> Self {
-        // A test that failed has poisoned it, which is no reason for others to fail.
+        // Ignore poisoning, so that one failed test does not fail the others.
         let held = MACHINE.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         Self::begin(memory, more, Turn::Shared { _held: held })
     }
 
-    /// The same, while no other test of this target runs.
+    /// Like `start`, but excludes all other tests of this target.
     pub(crate) fn alone() -> Self {
         let held = MACHINE.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         Self::begin(MEMORY, &[], Turn::Alone { _held: held })
     }
 
     fn begin(memory: Bytes, more: &[&str], turn: Turn) -> Self {
-        // On a real disk: memory file systems know no O_DIRECT.
+        // Use a real disk: in-memory file systems do not support O_DIRECT.
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
         let more = more.iter().map(|&option| option.to_owned()).collect();
         let mut node = Self { child: None, data, port: free_ports(CORES + 1), memory, more, base: Bytes(0), _turn: turn };
@@ -99,7 +99,7 @@ impl Node {
         node
     }
 
-    /// Starts it where it was.
+    /// Starts the process with the same data directory and ports.
     pub(crate) fn serve(&mut self) {
         let log = File::options().create(true).append(true).open(self.log_path()).expect("a log file");
         let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
@@ -117,7 +117,7 @@ impl Node {
         let (say, said) = mpsc::channel();
         std::thread::spawn(move || {
             let mut line = String::new();
-            // A line that cannot be read is one that does not say that it listens.
+            // After a read error, the assertion below fails.
             let _ = BufReader::new(stdout).read_line(&mut line);
             let _ = say.send(line);
         });
@@ -126,7 +126,7 @@ impl Node {
         self.base = self.resident();
     }
 
-    /// Ends it as a crash of the process would.
+    /// Kills the process to simulate a crash.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("it is ours");
@@ -134,17 +134,17 @@ impl Node {
         }
     }
 
-    /// The options beside the usual ones, from the next start on.
+    /// Sets the extra arguments for later starts.
     pub(crate) fn set_options(&mut self, more: &[&str]) {
         self.more = more.iter().map(|&option| option.to_owned()).collect();
     }
 
-    /// Where all cores listen.
+    /// Returns the address shared by all cores.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Where one core listens.
+    /// Returns the address of one core.
     pub(crate) fn core(&self, core: u16) -> String {
         format!("127.0.0.1:{}", self.port + 1 + core)
     }
@@ -157,7 +157,7 @@ impl Node {
         self.data.path().join("log")
     }
 
-    /// What the server has logged.
+    /// Returns the server's log.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
@@ -172,41 +172,41 @@ impl Node {
         let status = self.proc("status");
         let line = status.lines().find_map(|line| line.strip_prefix(field));
         let kib = line.and_then(|rest| rest.trim_start_matches(':').trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
-        // A process that has died has no memory to tell of.
+        // The status of a dead process has no memory fields.
         Bytes(kib.unwrap_or_else(|| panic!("no {field} of the server: has it died?\n{}", self.log())) * 1024)
     }
 
-    /// Memory that it has now.
+    /// Returns the current RSS.
     pub(crate) fn resident(&self) -> Bytes {
         self.status("VmRSS")
     }
 
-    /// The most that it ever had.
+    /// Returns the peak RSS.
     pub(crate) fn peak(&self) -> Bytes {
         self.status("VmHWM")
     }
 
-    /// What the process took right after its start.
+    /// Returns the RSS right after startup.
     pub(crate) fn base(&self) -> Bytes {
         self.base
     }
 
-    /// The budget, and what the process took before it served anybody.
+    /// Returns the memory limit: the budget plus the RSS after startup.
     pub(crate) fn bound(&self) -> Bytes {
         Bytes(self.memory.0 + self.base.0)
     }
 
-    /// Time of a CPU that it has used, user and system.
+    /// Returns the CPU time used, user plus system.
     pub(crate) fn cpu(&self) -> Duration {
         let stat = self.proc("stat");
-        // Behind the name, which may hold anything: state is the third field, times are the 14th and 15th.
+        // Skip the name, which may contain any character. The state is field 3; the times are fields 14 and 15.
         let rest = stat.rsplit_once(')').expect("a name in parentheses").1;
         let ticks: u64 = rest.split_whitespace().skip(11).take(2).map(|n| n.parse::<u64>().expect("a number")).sum();
         // USER_HZ is 100 on every architecture that we run on.
         Duration::from_millis(ticks * 10)
     }
 
-    /// Panics if it ever had more memory than it may.
+    /// Panics if the peak RSS exceeded the limit.
     pub(crate) fn check_memory(&self) {
         let (peak, bound) = (self.peak(), self.bound());
         println!("memory: at most {peak} of {} and {} before serving", self.memory, self.base);
@@ -214,7 +214,7 @@ impl Node {
     }
 }
 
-/// Looks again and again until `done`; panics if that takes too long.
+/// Polls until `done` returns true. Panics on timeout.
 pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !done() {

@@ -1,4 +1,4 @@
-//! Clients that ask for much and take little.
+//! Clients that request a lot of data and read it slowly or never.
 
 use crate::{
     honest::Honest,
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const PUSH: Duration = Duration::from_secs(10);
 
-/// As much as it may ask for at once.
+/// Returns a fetch request for the maximum response size.
 fn fetch(n: usize) -> Bytes {
     let at = FetchPartition {
         topic: "full".into(),
@@ -38,7 +38,7 @@ fn a_client_that_never_reads() {
     node.check_memory();
 }
 
-/// They take a little again and again, so that none of them is ever stalled.
+/// The consumers keep reading small amounts, so none of them counts as stalled.
 #[test]
 fn slow_consumers() {
     let node = Node::start();
@@ -63,7 +63,7 @@ fn slow_consumers() {
     node.check_memory();
 }
 
-/// One that is merely slower than the rest gets everything in the end, and in order.
+/// A slow but steady consumer eventually receives all records in order.
 #[test]
 fn a_steady_slow_consumer_gets_all() {
     let node = Node::start();
@@ -94,9 +94,9 @@ fn a_steady_slow_consumer_gets_all() {
     node.check_memory();
 }
 
-/// Answers that are no fetches are bounded too.
+/// Memory is also bounded for responses other than fetches.
 #[test]
-fn metadata_of_everything_for_nobody() {
+fn unread_metadata_responses_use_bounded_memory() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut client = Client::connect(&node.address());

@@ -1,4 +1,4 @@
-//! Requests that wait, by the thousand, and requests of a great many parts.
+//! Thousands of pending requests, and requests with very many elements.
 
 use crate::{
     honest::Honest,
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const PUSH: Duration = Duration::from_secs(10);
 
-/// Waits for records in so many partitions that get none.
+/// Returns a fetch request that long-polls `partitions` empty partitions.
 fn long_poll(partitions: u32) -> Bytes {
     let at = |partition| FetchPartition { topic: "quiet".into(), partition, offset: 0, bytes_max: 0, ..FetchPartition::default() };
     let fetch = Fetch { partitions: (0..partitions).map(at).collect(), wait_ms_max: 60_000, ..Fetch::default() };
@@ -68,7 +68,7 @@ fn group_calls_by_the_thousand() {
     node.check_memory();
 }
 
-/// A message that is half a million parts of nothing.
+/// Sends messages with half a million empty elements.
 #[test]
 fn a_message_of_millions_of_parts_is_refused() {
     const PARTS: usize = 500_000;

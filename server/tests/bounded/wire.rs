@@ -1,4 +1,4 @@
-//! A client that does exactly as it is told, and crowds of clients that need no thread each.
+//! Raw clients of the native protocol: a blocking client, and a swarm of connections driven by one thread.
 
 use crate::node::{Node, PATIENCE, eventually};
 use bytes::{Bytes, BytesMut};
@@ -18,7 +18,7 @@ use std::{
 /// Larger than any frame that a server sends.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// What became of a request.
+/// Outcome of a request.
 #[derive(Debug)]
 pub(crate) enum Answer {
     Reply(Frame),
@@ -28,7 +28,7 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// The failure; panics if it is none.
+    /// Returns the failure. Panics on any other outcome.
     pub(crate) fn failure(self) -> Failure {
         match self {
             Self::Failed(failure) => failure,
@@ -55,7 +55,7 @@ pub(crate) fn batch(value: &[u8]) -> BytesMut {
     packed(value, Compression::None)
 }
 
-/// The same, packed.
+/// Builds a compressed batch of one record.
 pub(crate) fn packed(value: &[u8], codec: Compression) -> BytesMut {
     let mut builder = Builder::new(codec, value.len() + 100);
     builder.append(1_700_000_000_000, Some(b"key"), Some(value), NO_HEADERS);
@@ -77,7 +77,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects, and says nothing.
+    /// Connects without a handshake.
     pub(crate) fn silent(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("it listens");
         stream.set_nodelay(true).expect("a socket");
@@ -86,7 +86,7 @@ impl Client {
         Self { stream, buf: BytesMut::new() }
     }
 
-    /// Connects and is greeted.
+    /// Connects and completes the handshake.
     pub(crate) fn connect(address: &str) -> Self {
         let mut client = Self::silent(address);
         client.write(&hello());
@@ -94,12 +94,12 @@ impl Client {
         client
     }
 
-    /// Sends bytes, whatever they are. The server may be gone: then the answer says so.
+    /// Sends arbitrary bytes and ignores errors. The next read detects a closed connection.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
 
-    /// The next answer; panics if there is none in time.
+    /// Reads the next response. Panics on timeout.
     pub(crate) fn answer(&mut self) -> Answer {
         let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
         let mut piece = vec![0; 64 << 10];
@@ -120,20 +120,20 @@ impl Client {
         }
     }
 
-    /// All bytes that come until the server closes the connection.
+    /// Reads until the server closes the connection.
     pub(crate) fn rest(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest).expect("it is closed in time");
         rest
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub(crate) fn ask(&mut self, kind: Kind, message: &impl Message) -> Answer {
         self.write(&frame(kind, message, &[]));
         self.answer()
     }
 
-    /// The same for an answer that must be a reply.
+    /// Like `request`, but decodes the reply and panics on failure.
     pub(crate) fn get<M: Message + Default>(&mut self, kind: Kind, message: &impl Message) -> (M, BytesMut) {
         match self.ask(kind, message) {
             Answer::Reply(frame) => (frame.message().expect("what was asked for"), frame.payload),
@@ -141,14 +141,14 @@ impl Client {
         }
     }
 
-    /// Creates a topic that keeps everything.
+    /// Creates a topic with unlimited retention.
     pub(crate) fn create(&mut self, name: &str, partitions: u32) {
         let settings = vec![Setting { name: "retention.ms".into(), value: "-1".into(), is_default: false }];
         let create = CreateTopic { name: name.into(), partitions, settings, ..CreateTopic::default() };
         let (_, _): (TopicReply, _) = self.get(Kind::CreateTopic, &create);
     }
 
-    /// Appends batches and waits until all are synced; the results.
+    /// Appends batches, waits until all are synced, and returns the results.
     pub(crate) fn produce<B: AsRef<[u8]>>(&mut self, topic: &str, partition: u32, batches: &[B]) -> ProduceReply {
         self.write(&produce(topic, partition, batches));
         match self.answer() {
@@ -158,7 +158,7 @@ impl Client {
     }
 }
 
-/// Fills all caches of a server: as many bytes of records as its budget has, in every partition of the topic `full`.
+/// Fills the server's caches by producing about `bytes` across the partitions of the topic `full`.
 pub(crate) fn fill(node: &Node, bytes: usize) {
     const BATCH_BYTES: usize = 60_000;
     let mut client = Client::connect(&node.address());
@@ -174,7 +174,7 @@ pub(crate) fn fill(node: &Node, bytes: usize) {
     }
 }
 
-/// Connections that have bytes to send and do not wait for each other.
+/// A set of non-blocking connections, each with its own data to send.
 pub(crate) struct Crowd {
     members: Vec<Member>,
 }
@@ -185,11 +185,11 @@ struct Member {
     gone: bool,
 }
 
-/// How long nothing may move before a crowd counts as stuck.
+/// Time without progress after which sending stops.
 const STUCK_AFTER: Duration = Duration::from_millis(700);
 
 impl Crowd {
-    /// So many connections, spread over all cores, that have been greeted; from here on nobody reads what they are sent.
+    /// Opens `count` connections across all cores and completes their handshakes. Later responses are left unread.
     pub(crate) fn connect(node: &Node, count: usize) -> Self {
         let mut crowd = Self::silent(node, count);
         let greeting = hello();
@@ -205,7 +205,7 @@ impl Crowd {
         crowd
     }
 
-    /// The same, but they do not even say hello.
+    /// Like `connect`, but without handshakes.
     pub(crate) fn silent(node: &Node, count: usize) -> Self {
         let one = |n: usize| {
             let stream = TcpStream::connect(node.core((n % usize::from(crate::node::CORES)) as u16)).expect("it listens");
@@ -215,7 +215,7 @@ impl Crowd {
         Self { members: (0..count).map(one).collect() }
     }
 
-    /// Gives each its bytes, by its number.
+    /// Sets the data that each connection will send, by index.
     pub(crate) fn give(&mut self, bytes: impl Fn(usize) -> Bytes) {
         for (n, member) in self.members.iter_mut().enumerate() {
             member.stream.set_nonblocking(true).expect("a socket");
@@ -223,8 +223,7 @@ impl Crowd {
         }
     }
 
-    /// Sends until all is sent, or nothing moves any more for [`STUCK_AFTER`], or the time is up. Members that the server has closed
-    /// are gone.
+    /// Sends until all data is sent, there is no progress for [`STUCK_AFTER`], or `at_most` elapses. Marks the connections that the server has closed.
     pub(crate) fn push(&mut self, at_most: Duration) {
         let until = Instant::now() + at_most;
         let mut moved = Instant::now();
@@ -252,7 +251,7 @@ impl Crowd {
         }
     }
 
-    /// Each reads at most `bytes` of what it was sent. How many bytes that were in all.
+    /// Reads up to `bytes` from each connection and returns the total read.
     pub(crate) fn sip(&mut self, bytes: usize) -> usize {
         let mut piece = vec![0; bytes];
         let mut all = 0;
@@ -275,7 +274,7 @@ impl Crowd {
         });
     }
 
-    /// Those that the server has not closed as far as we know.
+    /// Returns the number of connections not known to be closed.
     pub(crate) fn alive(&self) -> usize {
         self.members.iter().filter(|m| !m.gone).count()
     }

@@ -1,4 +1,4 @@
-//! What the command does without a server.
+//! CLI tests that need no server.
 
 use super::command::{millpond, run};
 use std::{fs, path::Path, process::Stdio};
@@ -20,7 +20,7 @@ fn commands(path: &[String]) -> Vec<Vec<String>> {
 
 /// Help texts are kept in files, so that changes are reviewed: `UPDATE=1 cargo test` rewrites them.
 #[test]
-fn help_is_as_in_its_files() {
+fn help_matches_golden_files() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let (mut wrong, mut expected) = (Vec::new(), Vec::new());
     for command in commands(&[]) {
@@ -43,7 +43,7 @@ fn help_is_as_in_its_files() {
 }
 
 #[test]
-fn mistakes_on_the_command_line_end_with_2_and_a_hint() {
+fn usage_errors_exit_with_2_and_a_hint() {
     for (args, says) in [
         (&["topc"][..], "topic"),
         (&["topic", "create"], "<NAME>"),
@@ -80,7 +80,7 @@ fn mistakes_on_the_command_line_end_with_2_and_a_hint() {
 }
 
 #[test]
-fn without_a_server_it_says_how_to_start_one() {
+fn connection_error_explains_how_to_start_a_server() {
     // A port that was free a moment ago.
     let port = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("loopback").port();
     let server = format!("127.0.0.1:{port}");
@@ -95,7 +95,7 @@ fn without_a_server_it_says_how_to_start_one() {
 }
 
 #[test]
-fn completions_and_manual_pages_know_all_commands() {
+fn completions_and_man_pages_cover_all_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(&["completions", shell]).ok().out;
         for command in ["serve", "topic", "produce", "consume", "replay", "group", "quota", "user", "doctor", "inspect", "bench"] {
@@ -118,13 +118,13 @@ fn settings_are_explained_without_a_server() {
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_error() {
+fn broken_pipe_is_not_an_error() {
     let mut child = millpond(&["completions", "zsh"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .expect("the binary was built for this test");
-    // Gone before the first byte is written, most likely; if not, the test proves nothing, and does not fail.
+    // This usually closes the pipe before the first write. Otherwise the test passes trivially.
     drop(child.stdout.take());
     let output = child.wait_with_output().expect("it ends");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
@@ -132,7 +132,7 @@ fn a_reader_that_goes_away_is_no_error() {
 }
 
 #[test]
-fn the_doctor_looks_at_everything() {
+fn doctor_runs_all_checks() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let did = run(&["doctor", "--json", "--data", &dir.path().display().to_string()]);
     let checks = did.json();
@@ -145,7 +145,7 @@ fn the_doctor_looks_at_everything() {
 }
 
 #[test]
-fn files_that_are_not_ours_are_told_so() {
+fn inspect_reports_unrecognized_files() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(file.path(), b"something else").expect("written");
     let did = run(&["inspect", &file.path().display().to_string()]).ok();

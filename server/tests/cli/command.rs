@@ -1,11 +1,11 @@
-//! Runs the command and keeps what it said.
+//! Runs the command and captures its output.
 
 use std::{
     io::Write,
     process::{Command, Stdio},
 };
 
-/// What a command did.
+/// Exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Did {
     pub(crate) code: i32,
@@ -26,7 +26,7 @@ impl Did {
     }
 }
 
-/// The command, without the environment of whoever runs the tests.
+/// Builds the command without inherited `MILLPOND_*` environment variables.
 pub(crate) fn millpond(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
     command.args(args).stdin(Stdio::null());
@@ -36,12 +36,12 @@ pub(crate) fn millpond(args: &[&str]) -> Command {
     command
 }
 
-/// Runs it to its end.
+/// Runs the command to completion.
 pub(crate) fn run(args: &[&str]) -> Did {
     run_with(args, b"")
 }
 
-/// Runs it to its end, with standard input.
+/// Runs the command to completion with `input` as standard input.
 pub(crate) fn run_with(args: &[&str], input: &[u8]) -> Did {
     let mut command = millpond(args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -49,7 +49,7 @@ pub(crate) fn run_with(args: &[&str], input: &[u8]) -> Did {
     let mut stdin = child.stdin.take().expect("piped");
     let input = input.to_vec();
     let feeder = std::thread::spawn(move || {
-        // A command that has had enough closes its end.
+        // The command may close its input early.
         let _ = stdin.write_all(&input);
     });
     let output = child.wait_with_output().expect("it ends");

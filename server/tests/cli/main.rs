@@ -1,4 +1,4 @@
-//! The `millpond` command as a user meets it: help, mistakes, exit codes, pipes, and every command against a real server.
+//! End-to-end tests of the `millpond` command: help, usage errors, exit codes, pipes, and every command against a real server.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
 
 mod alone;

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Commands against one server.
+/// Runs commands against one server.
 struct At(String);
 
 impl At {
@@ -39,7 +39,7 @@ fn fields<'a>(values: &'a [Value], name: &str) -> Vec<&'a Value> {
 }
 
 #[test]
-fn topics_are_made_shown_changed_and_deleted() {
+fn topics_are_created_described_altered_and_deleted() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "orders", "--partitions", "3", "--set", "retention.ms=3600000"]).ok();
@@ -64,7 +64,7 @@ fn topics_are_made_shown_changed_and_deleted() {
 }
 
 #[test]
-fn lines_go_in_and_come_out() {
+fn produced_lines_are_consumed() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "lines"]).ok();
@@ -81,7 +81,7 @@ fn lines_go_in_and_come_out() {
 }
 
 #[test]
-fn consuming_goes_on_as_records_come() {
+fn consume_follows_new_records() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "live"]).ok();
@@ -104,7 +104,7 @@ fn consuming_goes_on_as_records_come() {
 }
 
 #[test]
-fn json_lines_bring_keys_and_times() {
+fn keys_and_timestamps_are_taken_from_json_fields() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "flights", "--partitions", "2", "--set", "retention.ms=-1"]).ok();
@@ -129,7 +129,7 @@ fn json_lines_bring_keys_and_times() {
 }
 
 #[test]
-fn keys_and_headers_are_given_as_to_clients_of_kafka() {
+fn key_and_header_options_match_kafka_tools() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "keyed"]).ok();
@@ -172,7 +172,7 @@ fn time_range_selects_records_by_timestamp() {
 }
 
 #[test]
-fn a_stretch_is_replayed_into_a_file_and_into_a_topic() {
+fn range_is_replayed_into_a_file_and_into_a_topic() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "from"]).ok();
@@ -211,7 +211,7 @@ fn replay_creates_its_target_like_the_source() {
 }
 
 #[test]
-fn a_group_remembers_and_can_be_moved() {
+fn group_offsets_are_committed_and_can_be_reset() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "work"]).ok();
@@ -229,9 +229,9 @@ fn a_group_remembers_and_can_be_moved() {
     assert_eq!(again, "2\n3\n4\n");
 }
 
-/// Records that come to partitions which had none while the group read are read by its next consumer.
+/// Offsets of empty partitions are committed too, so the group's next consumer reads records appended to them later.
 #[test]
-fn a_group_remembers_partitions_without_records() {
+fn group_commits_offsets_of_empty_partitions() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "work", "--partitions", "4"]).ok();
@@ -245,7 +245,7 @@ fn a_group_remembers_partitions_without_records() {
 }
 
 #[test]
-fn group_reset_takes_what_users_of_kafka_type() {
+fn group_reset_accepts_kafka_style_options() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "work", "--partitions", "2"]).ok();
@@ -312,7 +312,7 @@ fn users_are_created_listed_and_deleted() {
 }
 
 #[test]
-fn the_files_of_a_node_are_told_and_damage_is_found() {
+fn inspect_describes_files_and_detects_corruption() {
     let mut node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "kept"]).ok();
@@ -330,9 +330,9 @@ fn the_files_of_a_node_are_told_and_damage_is_found() {
     assert_eq!((did.code, &did.json()[0]["damaged"]), (1, &json!(true)));
 }
 
-/// Two servers could share a port as the cores of one do, and clients would come to either of them.
+/// Cores share a port, so a second server could also bind it and receive some of the clients.
 #[test]
-fn a_port_of_one_server_is_no_other_ones() {
+fn second_server_cannot_bind_a_port_in_use() {
     let node = Node::start();
     let address = node.address();
     let (host, port) = address.rsplit_once(':').expect("an address");
@@ -356,7 +356,7 @@ fn a_port_of_one_server_is_no_other_ones() {
     }
 }
 
-/// The reserve stands for the end of the disk.
+/// A huge disk reserve simulates a full disk.
 #[test]
 fn full_disk_is_reported_at_once() {
     let mut node = Node::start();
@@ -368,7 +368,7 @@ fn full_disk_is_reported_at_once() {
     let began = Instant::now();
     let health = at(&node).run(&["cluster", "health", "--wait", "60s"]);
     assert!(health.code == 1 && health.err.contains("the disk of node 1 is full, and it refuses writes"), "{health:?}");
-    // What was prepared before may still be written to, until the server has checked the disk.
+    // Writes to preallocated files may succeed until the server has checked the free space.
     let refused = loop {
         let did = at(&node).run_with(&["produce", "t"], "more\n");
         if did.code != 0 {
@@ -382,7 +382,7 @@ fn full_disk_is_reported_at_once() {
 }
 
 #[test]
-fn data_files_are_readable_by_their_owner_alone() {
+fn data_files_are_readable_only_by_their_owner() {
     use std::os::unix::fs::MetadataExt;
     let node = Node::start();
     at(&node).run(&["topic", "create", "t"]).ok();

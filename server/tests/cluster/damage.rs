@@ -1,4 +1,4 @@
-//! Disks that change what they were given: a bit in the segments of one node costs nobody anything, and is made good by the others' copies.
+//! Disk corruption: a bit flip in one node's segments loses no data, and the replica is rebuilt from the others.
 
 use crate::{client, cluster, everywhere, exactly, node::Node, numbers, topic, until, whole};
 use millpond_client::{Client, NewTopic, Producer, ProducerRecord, messages::NodeChange};
@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Segments of a data directory that hold something, of groups that clients have made.
+/// Returns the segment files of user topics in a data directory.
 fn segments(data: &Path) -> Vec<PathBuf> {
     let below = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("read").path()).collect::<Vec<_>>();
     let is_of_client = |dir: &Path| dir.file_name().and_then(|name| name.to_str()?.split('.').next()?.parse::<u64>().ok()) > Some(15);
@@ -16,7 +16,7 @@ fn segments(data: &Path) -> Vec<PathBuf> {
     groups.flat_map(|group| below(&group)).filter(|file| file.extension().is_some_and(|e| e == "seg")).collect()
 }
 
-/// Changes a bit of each, so far from its front or, if that is less than 0, from its end.
+/// Flips one bit in each file at byte `at`, counted from the end if negative.
 fn spoil(files: &[PathBuf], at: i64) {
     for path in files {
         let file = File::options().read(true).write(true).open(path).expect("there");
@@ -29,7 +29,7 @@ fn spoil(files: &[PathBuf], at: i64) {
     }
 }
 
-/// Records that take some room.
+/// Produces records with 400-byte values.
 async fn fill(producer: &Producer, numbers: std::ops::Range<u64>) {
     for n in numbers {
         let value = format!("{n:0400}");
@@ -38,12 +38,12 @@ async fn fill(producer: &Producer, numbers: std::ops::Range<u64>) {
     producer.flush().await.expect("delivered");
 }
 
-/// Waits until this node has said it.
+/// Waits until the node's log contains `what`.
 async fn says(node: &Node, what: &str) {
     until(what, || async { if node.said().contains(what) { Ok(()) } else { Err(node.said()) } }).await;
 }
 
-/// Waits until all nodes name the same leaders: also one whose replicas led, and were made anew under leaders that they did not know.
+/// Waits until all nodes report the same leaders, including a former leader whose replicas were rebuilt under leaders it did not know.
 async fn agree(nodes: &[Node]) {
     until("all name the same leaders", || async {
         let mut named = Vec::new();
@@ -55,7 +55,7 @@ async fn agree(nodes: &[Node]) {
     .await;
 }
 
-/// Has one node lead all, so that whatever is read comes from its disk.
+/// Makes `node` lead all partitions, so that all reads use its disk, and verifies the records.
 async fn read_from(client: &Client, node: u64, count: u64) {
     for other in (1..=3).filter(|other| *other != node) {
         client.admin().alter_node(other, NodeChange::Drain).await.expect("known");
@@ -72,7 +72,7 @@ async fn read_from(client: &Client, node: u64, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_replicas_are_made_anew_from_the_others() {
+async fn corrupt_replicas_are_rebuilt_from_the_others() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(2).set("segment.bytes", "1048576")).await.expect("created");
@@ -86,7 +86,7 @@ async fn damaged_replicas_are_made_anew_from_the_others() {
     })
     .await;
 
-    // Found by a start: where segments end they say what is in them.
+    // Corrupt segment footers are detected at startup.
     nodes[1].kill();
     spoil(&segments(&nodes[1].data()), -8);
     nodes[1].serve();
@@ -95,7 +95,7 @@ async fn damaged_replicas_are_made_anew_from_the_others() {
     everywhere(&client, 3).await;
     read_from(&client, 2, count + 1_000).await;
 
-    // Found by a read, which is answered by another node then. Nothing of it is in memory after a start.
+    // Corrupt data is detected by a read, which another node then serves. Restart first to empty the caches.
     nodes[0].stop();
     nodes[0].serve();
     whole(&client, 3).await;
@@ -118,6 +118,6 @@ async fn damaged_replicas_are_made_anew_from_the_others() {
     everywhere(&client, 3).await;
     agree(&nodes).await;
     read_from(&client, 1, count + 2_000).await;
-    // None of them had to be started again for it.
+    // No node had to exit for the repair.
     assert!(nodes.iter_mut().all(|node| node.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))));
 }

@@ -4,7 +4,7 @@ use super::{client, cluster, everywhere, node::Node, send, until};
 use millpond_client::NewTopic;
 use millpond_wire::messages::NodeChange;
 
-/// Starts a node that must refuse, and returns what it logged and reported.
+/// Starts a node that must fail to start, and returns its new log output.
 fn refused(node: &mut Node) -> String {
     let before = node.said().len();
     let ready = node.launch().recv().unwrap_or_default();
@@ -37,7 +37,7 @@ async fn directory_of_another_cluster_is_refused() {
     assert!(said.contains("already belongs to node 2 of cluster"), "{said}");
 }
 
-/// The only node of a cluster would go on alone if the nodes that it is to join are down.
+/// A single-node cluster must not keep serving on its own when the nodes named by `--join` are down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lone_node_does_not_serve_while_the_cluster_to_join_is_down() {
     let (mut lone, mut other) = (Node::start(), Node::start());
@@ -46,7 +46,7 @@ async fn lone_node_does_not_serve_while_the_cluster_to_join_is_down() {
     lone.more = vec!["--join".into(), other.address()];
     let said = refused(&mut lone);
     assert!(said.contains("that cluster has no other node, and no address of --join answers"), "{said}");
-    // Its own address among them: the same settings for every node.
+    // The node starts if the list includes its own address, so that all nodes can use the same settings.
     lone.more = vec!["--join".into(), format!("{},{}", other.address(), lone.address())];
     lone.serve();
 }
@@ -59,7 +59,7 @@ async fn members_restart_with_the_command_line_they_joined_with() {
     nodes[0].more = vec!["--join".into(), nodes[1].address()];
     nodes[0].stop();
     nodes[0].serve();
-    // A name that no longer resolves is no obstacle.
+    // A name that no longer resolves does not prevent startup.
     nodes[1].more = vec!["--join".into(), "gone.invalid:7400".into()];
     nodes.iter_mut().for_each(Node::stop);
     std::thread::scope(|all| nodes.iter_mut().for_each(|node| drop(all.spawn(|| node.serve()))));
@@ -84,7 +84,7 @@ async fn nodes_with_new_addresses_find_each_other_by_name() {
     everywhere(&client(&nodes).await, 3).await;
 }
 
-/// Two of three nodes get new addresses while they are down, and no name tells them to each other: the third one does.
+/// Two of three nodes restart with new addresses and no host names. They discover each other through the third node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_with_new_addresses_find_each_other_by_the_third() {
     let mut nodes = cluster(3);
@@ -95,9 +95,9 @@ async fn two_nodes_with_new_addresses_find_each_other_by_the_third() {
     everywhere(&client(&nodes[..1]).await, 3).await;
 }
 
-/// The first node loses its disk while the others are down, and is started first: it founds another cluster. The others keep their data and go on.
+/// The first node loses its disk while the others are down, restarts first and bootstraps a new cluster. The others keep their data and continue to serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_go_on_when_the_founder_has_founded_another_cluster() {
+async fn members_keep_serving_when_the_first_node_bootstraps_a_new_cluster() {
     let mut nodes = cluster(3);
     let client = client(&nodes[1..]).await;
     everywhere(&client, 3).await;
@@ -111,7 +111,7 @@ async fn members_go_on_when_the_founder_has_founded_another_cluster() {
     assert_eq!(topics.len(), 1);
 }
 
-/// A cluster shrinks to its last node, which is not the founder, and that goes on alone.
+/// A cluster shrinks to one node other than the bootstrap node, and keeps serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_shrinks_to_one_node() {
     let mut nodes = cluster(3);

@@ -1,4 +1,4 @@
-//! Several real nodes that make a cluster: processes, their disks, and what happens when some of them go.
+//! Cluster tests with real processes and disks: membership changes, node failures and disk loss.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
 
 mod damage;
@@ -36,7 +36,7 @@ async fn client(nodes: &[Node]) -> Client {
     builder.connect().await.expect("one serves")
 }
 
-/// Waits until something holds.
+/// Polls `check` until it succeeds. Panics on timeout.
 async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut look: impl FnMut() -> F) -> T {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -48,7 +48,7 @@ async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut look: i
     }
 }
 
-/// Waits until all nodes that the cluster knows are up, and all partitions are led and have their replicas.
+/// Waits until all nodes are up and every partition has a leader and all its replicas.
 async fn whole(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("the cluster is whole", || async {
         let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
@@ -58,7 +58,7 @@ async fn whole(client: &Client, nodes: usize) -> DescribeClusterReply {
     .await
 }
 
-/// The same, and every node has a replica of everything.
+/// Waits until the cluster is healthy and every node has a replica of every partition.
 async fn everywhere(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("every node has a replica of everything", || async {
         let is = whole(client, nodes).await;
@@ -73,7 +73,7 @@ async fn topic(client: &Client, name: &str) -> (TopicInfo, Vec<u64>) {
     (topic, leaders)
 }
 
-/// The values of all partitions of a topic, as numbers; a partition's offsets have no holes.
+/// Reads all values of a topic as numbers and asserts that offsets have no gaps.
 async fn numbers(client: &Client, name: &str) -> Vec<u64> {
     let mut replay = client.replay(name).records().await.expect("begun");
     let (mut all, mut next) = (Vec::new(), BTreeMap::<u32, u64>::new());
@@ -93,7 +93,7 @@ async fn send(producer: &Producer, name: &str, numbers: impl Iterator<Item = u64
     }
 }
 
-/// Each of these once.
+/// Asserts that `found` contains each of `0..count` exactly once.
 fn exactly(mut found: Vec<u64>, count: u64) {
     found.sort_unstable();
     assert_eq!(found.len() as u64, count, "some are missing or there twice");
@@ -101,9 +101,9 @@ fn exactly(mut found: Vec<u64>, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_are_one_to_their_clients() {
+async fn any_node_serves_as_bootstrap_for_the_cluster() {
     let nodes = cluster(3);
-    // Whoever is asked first passes on what it cannot answer.
+    // The bootstrap node forwards requests that it cannot serve.
     let mut all_leaders = BTreeSet::new();
     for (n, node) in nodes.iter().enumerate() {
         let client = client(std::slice::from_ref(node)).await;
@@ -121,9 +121,9 @@ async fn three_nodes_are_one_to_their_clients() {
     for name in ["t0", "t1", "t2"] {
         exactly(numbers(&last, name).await, 2_000);
     }
-    // The system's own topics have got their replicas meanwhile.
+    // Internal topics are replicated by now.
     assert!(everywhere(&last, 3).await.partitions >= 13);
-    // A group's positions are the same wherever they are asked for.
+    // All nodes return the same committed offsets.
     let first = client(&nodes[..1]).await;
     let mut consumer: Consumer =
         first.consumer().group("g").topics(["t0"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
@@ -142,9 +142,9 @@ async fn three_nodes_are_one_to_their_clients() {
     assert_eq!(refused.code(), Some(Code::InvalidArgument), "{refused}");
 }
 
-/// Each node in turn is killed while records pour in: each record is there once.
+/// Kills each node in turn under load. Every record must be stored exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_nodes_cost_a_pause_and_nothing_else() {
+async fn killing_nodes_loses_and_duplicates_no_records() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
@@ -165,9 +165,9 @@ async fn killed_nodes_cost_a_pause_and_nothing_else() {
     exactly(numbers(&client, "t").await, sent);
 }
 
-/// All nodes at once, as when the power goes.
+/// Kills all nodes at once, as in a power failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_comes_back_as_a_whole() {
+async fn cluster_recovers_after_all_nodes_crash() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(3)).await.expect("created");
@@ -175,7 +175,7 @@ async fn a_cluster_comes_back_as_a_whole() {
     send(&producer, "t", 0..5_000).await;
     producer.flush().await.expect("delivered");
     nodes.iter_mut().for_each(Node::kill);
-    // None of them can wait for the others before it has started.
+    // Start the nodes concurrently, because each waits for the others.
     std::thread::scope(|all| nodes.iter_mut().for_each(|node| drop(all.spawn(|| node.serve()))));
     whole(&client, 3).await;
     send(&producer, "t", 5_000..6_000).await;
@@ -183,7 +183,7 @@ async fn a_cluster_comes_back_as_a_whole() {
     exactly(numbers(&client, "t").await, 6_000);
 }
 
-/// A node that was alone gets company, leaves, and nothing is lost.
+/// A single node is joined by three others and then leaves, without data loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_grows_into_a_cluster_and_leaves_it() {
     let mut nodes = vec![Node::start()];
@@ -203,7 +203,7 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     send(&producer, "t", 4_000..8_000).await;
     whole(&client, 4).await;
     assert!(topic(&client, "t").await.0.partitions.iter().all(|p| p.replicas.len() == 3));
-    // The one that founded the cluster goes, with all that it has.
+    // Decommission the bootstrap node.
     client.admin().alter_node(1, NodeChange::Leave).await.expect("there are three others");
     send(&producer, "t", 8_000..12_000).await;
     until("its replicas go elsewhere", || async {
@@ -221,9 +221,9 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     exactly(numbers(&client, "t").await, 13_000);
 }
 
-/// New replicas get a snapshot where the log begins later than it once did.
+/// New replicas receive a snapshot if the log start offset has advanced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_deleted_is_not_needed_for_new_replicas() {
+async fn new_replicas_catch_up_from_a_trimmed_log() {
     let mut nodes = vec![Node::start()];
     let alone = client(&nodes).await;
     alone.admin().create_topic(NewTopic::new("t").partitions(2)).await.expect("created");
@@ -259,9 +259,9 @@ async fn what_was_deleted_is_not_needed_for_new_replicas() {
     assert!(read(client).await == before, "the others have something else");
 }
 
-/// One node after the other is stopped and started while records pour in.
+/// Restarts the nodes one at a time under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_is_not_noticed() {
+async fn rolling_restart_is_transparent_to_clients() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
@@ -295,7 +295,7 @@ async fn a_rolling_restart_is_not_noticed() {
     exactly(numbers(&client, "t").await, sent);
 }
 
-/// A catalog that has come about over time reaches a new node in pieces: before the last of them it is not known there.
+/// A long catalog log reaches a new node in several messages. The node is not in its own catalog until the last one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_a_cluster_with_a_long_history() {
     let mut nodes = cluster(3);
@@ -311,7 +311,7 @@ async fn a_node_joins_a_cluster_with_a_long_history() {
     whole(&client, 4).await;
 }
 
-/// A node is lost with its disk, and another one takes its place by being started: with its replicas, and in its stead.
+/// A node loses its disk. Starting a replacement node is enough to take over its replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_disk_is_replaced_by_one_command() {
     let mut nodes = cluster(3);
@@ -346,10 +346,10 @@ async fn a_lost_disk_is_replaced_by_one_command() {
     exactly(numbers(&client, "t").await, 15_000);
 }
 
-/// One that waits to be taken in has not served yet, and stops when it is asked to as any other.
+/// A node that is still waiting to join shuts down cleanly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_waits_for_its_cluster_stops_when_it_is_asked_to() {
-    // Nobody listens there: it has been started and has ended.
+async fn node_waiting_to_join_stops_on_request() {
+    // Get an address that nothing listens on.
     let mut gone = Node::start();
     gone.kill();
     let mut node = Node::new(Some(gone.address()), None);
@@ -363,9 +363,9 @@ async fn a_node_that_waits_for_its_cluster_stops_when_it_is_asked_to() {
     assert!(!node.said().contains("panicked"), "{}", node.said());
 }
 
-/// A disk of another cluster, or a node that was taken out, is not taken in.
+/// Unknown and removed nodes are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused() {
+async fn unknown_and_removed_nodes_are_rejected() {
     let mut nodes = cluster(2);
     let client = client(&nodes).await;
     whole(&client, 2).await;
@@ -389,10 +389,9 @@ async fn strangers_are_refused() {
     .await;
 }
 
-/// A disk as it was before a later start is refused, by a node's own log and by its cluster; so is one whose journals are gone. With the disk that the cluster
-/// knows the node goes on.
+/// A disk restored from before a later start is rejected, by the node's own log and by the cluster. So is a disk without its journals. The node still starts with its current disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_was_put_back_is_refused() {
+async fn stale_disk_is_rejected() {
     let mut nodes = cluster(3);
     let client = client(&nodes[..1]).await;
     whole(&client, 3).await;
@@ -409,11 +408,11 @@ async fn a_disk_that_was_put_back_is_refused() {
         let status = node.child.take().expect("it was started").wait().expect("it ends by itself");
         assert!(!status.success() && node.said().contains(why), "{status}: {}", node.said());
     };
-    // Both disks were started once more after the copy was made: they have counted as far, and are not the same.
+    // Both disks are started once after the copy, so they reach the same generation number but differ.
     std::fs::rename(&data, &new).expect("renamed");
     std::fs::rename(&old, &data).expect("renamed");
     refused(node, "older than what its cluster knows");
-    // Its own catalog knows better than the count of its disk.
+    // The node's own catalog records a newer generation than its disk.
     std::fs::remove_dir_all(&data).expect("removed");
     std::fs::rename(&new, &data).expect("renamed");
     let age = std::fs::read(data.join("age")).expect("there");
@@ -429,7 +428,7 @@ async fn a_disk_that_was_put_back_is_refused() {
     refused(node, "its journals are gone");
 }
 
-/// A client that stands somewhere reads history from the replicas there, and from leaders once these are gone.
+/// A client with a rack reads history from replicas in that rack, and falls back to the leaders when they fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_read_from_the_own_rack() {
     let mut nodes = vec![Node::standing("a", None)];
@@ -467,9 +466,9 @@ async fn history_is_read_from_the_own_rack() {
     exactly(found, 20_000);
 }
 
-/// Two of three disks are lost: nobody leads any more, until the third one is told to make do with what it has.
+/// After two of three disks are lost, there is no leader until unclean recovery is run on the third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_disk_has_can_be_recovered() {
+async fn unclean_recovery_restores_data_from_one_disk() {
     let mut nodes = cluster(3);
     {
         let client = client(&nodes).await;
@@ -509,7 +508,7 @@ async fn what_one_disk_has_can_be_recovered() {
     send(&producer, "t", 2_000..2_100).await;
     producer.close().await.expect("delivered");
     let more = Node::join(&left);
-    // Both at once: replicas would wait for the other one.
+    // Mark both as leaving first; otherwise replica moves would wait for the other lost node.
     for lost in [1, 2] {
         client.admin().alter_node(lost, NodeChange::Leave).await.expect("known");
     }
@@ -524,7 +523,7 @@ async fn what_one_disk_has_can_be_recovered() {
     .await;
     client.admin().replicate_topic("t", 2).await.expect("there are two nodes");
     everywhere(&client, 2).await;
-    // The new one counts on nobody who is lost.
+    // The new node must not depend on the lost nodes.
     client.admin().alter_node(3, NodeChange::Drain).await.expect("known");
     until("the other one leads everything", || async {
         let is = whole(&client, 2).await;

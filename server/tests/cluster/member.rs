@@ -1,20 +1,20 @@
-//! What nodes of a cluster do beside what all nodes do.
+//! Cluster-specific helpers for test nodes.
 
 use super::node::Node;
 use std::process::Command;
 
 impl Node {
-    /// Starts one that is to be a part of a cluster, and waits until it is.
+    /// Starts a node and waits until it has joined the cluster of `seed`.
     pub(crate) fn join(seed: &Self) -> Self {
         Self::of(Some(seed.address()))
     }
 
-    /// One that is to take the place of a lost one, and was not started yet.
+    /// Creates, without starting it, a node that replaces the node `lost`.
     pub(crate) fn replacing(seed: &Self, lost: u64) -> Self {
         Self::new(Some(seed.address()), Some(lost))
     }
 
-    /// Asks it to stop, and waits until it has.
+    /// Sends SIGTERM and waits for a clean exit.
     pub(crate) fn stop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let asked = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
@@ -23,7 +23,7 @@ impl Node {
         }
     }
 
-    /// What it has logged.
+    /// Returns the node's log output.
     pub(crate) fn said(&self) -> String {
         std::fs::read_to_string(self.log()).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Which offset commits a group coordinator accepts, as a client of no library sends them. Apache Kafka 4.1 answers with the same codes.
+//! Validation of offset commits by the group coordinator, tested with raw requests. Apache Kafka 4.1 returns the same codes.
 
 use crate::raw::Raw;
 use kafka_protocol::{
@@ -42,7 +42,7 @@ fn topic() -> TopicName {
     TopicName(text(TOPIC))
 }
 
-/// A producer begins, and names the one that it was before, or (-1, -1): the code, its id and its epoch.
+/// Sends InitProducerId with the previous producer ID and epoch, or (-1, -1). Returns the error code, ID and epoch.
 fn init(raw: &mut Raw, id: &str, (producer, epoch): (i64, i16)) -> (i16, i64, i16) {
     let asked = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text(id))));
     let asked = asked.with_transaction_timeout_ms(60_000).with_producer_id(ProducerId(producer)).with_producer_epoch(epoch);
@@ -57,7 +57,7 @@ fn init(raw: &mut Raw, id: &str, (producer, epoch): (i64, i16)) -> (i16, i64, i1
     }
 }
 
-/// A client, and the transaction that its transactional commits are a part of.
+/// A raw client with the producer ID and epoch for its transactional commits.
 struct Client {
     raw: Raw,
     producer: (ProducerId, i16),
@@ -95,7 +95,7 @@ impl Client {
         told.topics[0].partitions[0].error_code
     }
 
-    /// The code of a commit, and that of one in a transaction.
+    /// Returns the error codes of a plain commit and of a transactional commit.
     fn both(&mut self, group: &str, who: (&str, i32)) -> (i16, i16) {
         (self.commit(9, group, who, 5), self.commit_in_transaction(group, who, 5))
     }
@@ -118,7 +118,7 @@ impl Client {
         (told.error_code, told.topics.first().map(|topic| topic.partitions[0].error_code))
     }
 
-    /// A member of a classic group that has joined, and has not been given its partitions.
+    /// Joins a classic group without syncing. Returns the member ID and generation.
     fn join(&mut self, group: &str) -> (String, i32) {
         let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
         let asked = JoinGroupRequest::default().with_group_id(GroupId(text(group))).with_protocol_type(text("consumer"));
@@ -141,7 +141,7 @@ impl Client {
         assert_eq!(left.expect("an answer").members[0].error_code, NONE);
     }
 
-    /// A heartbeat of a member of KIP-848: its epoch.
+    /// Sends a KIP-848 heartbeat and returns the member epoch.
     fn beat(&mut self, group: &str, member: &str, epoch: i32) -> i32 {
         let asked = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
         let asked = asked.with_member_epoch(epoch).with_rebalance_timeout_ms(30_000).with_topic_partitions(Some(Vec::new()));
@@ -151,7 +151,7 @@ impl Client {
     }
 }
 
-/// A consumer that assigns its own partitions commits without an epoch. One of KIP-848 sends the member id that it chose even so.
+/// A consumer with manual assignment commits without an epoch. A KIP-848 client still sends its self-generated member ID.
 pub(crate) fn members_and_others_commit_as_kafka_has_it(server: &str) {
     let mut c = Client::connect(server);
     for member in ["", "chosen-by-the-client"] {
@@ -187,7 +187,7 @@ pub(crate) fn members_and_others_commit_as_kafka_has_it(server: &str) {
     assert_eq!(c.delete("nobody"), (GROUP_ID_NOT_FOUND, None));
 }
 
-/// Some clients reset a group by committing -1 or -2, and expect to be returned that.
+/// Some clients reset a group by committing -1 or -2 and expect to read that value back.
 pub(crate) fn negative_offsets_are_kept(server: &str) {
     let mut c = Client::connect(server);
     for offset in [7, -1, -2, -77] {
@@ -197,7 +197,7 @@ pub(crate) fn negative_offsets_are_kept(server: &str) {
     assert_eq!(c.fetch("nobody"), (-1, String::new()));
 }
 
-/// InitProducerId with and without the producer that it was before (KIP-360), while a transaction is open, too.
+/// InitProducerId with and without the previous producer ID (KIP-360), including during an open transaction.
 pub(crate) fn producers_begin_anew_as_kafka_has_it(server: &str) {
     let mut raw = Raw::connect(server);
     let none = (-1, -1);
@@ -211,7 +211,7 @@ pub(crate) fn producers_begin_anew_as_kafka_has_it(server: &str) {
     assert_eq!(init(&mut raw, "anew", (id, 0)), (NONE, id, 1), "the answer was lost");
     assert_eq!(init(&mut raw, "anew", none), (NONE, id, 2));
     assert_eq!(init(&mut raw, "anew", (id, 1)), (PRODUCER_FENCED, -1, -1));
-    // One that has a transaction open gives it up, and goes on.
+    // Reinitializing aborts an open transaction and bumps the epoch.
     let asked = AddOffsetsToTxnRequest::default().with_transactional_id(TransactionalId(text("anew"))).with_group_id(GroupId(text("anew")));
     let added = raw.call(3, &asked.with_producer_id(ProducerId(id)).with_producer_epoch(2)).expect("an answer");
     assert_eq!(added.error_code, NONE);

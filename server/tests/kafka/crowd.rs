@@ -1,6 +1,6 @@
-//! Fifty members of one group over two hundred partitions, a hundred of which die one after the other and are replaced, by requests as bytes.
+//! Membership churn with raw requests: 50 members share 200 partitions, and 100 times a member dies and is replaced.
 //!
-//! All members tell a board which partitions they read. So it is seen at once if one has two readers, and in the end if one has none.
+//! Members record their partitions in a shared tracker. A partition with two owners is detected immediately, and one without an owner at the end.
 
 use crate::{node::Node, raw::Raw};
 use bytes::Bytes;
@@ -22,25 +22,25 @@ use std::{
 const MEMBERS: usize = 50;
 const DEATHS: usize = 100;
 const BETWEEN_DEATHS: Duration = Duration::from_millis(120);
-/// All of it ends within this time.
+/// Timeout for the whole test.
 const PATIENCE: Duration = Duration::from_secs(88);
 
 const MEMBER_ID_REQUIRED: i16 = 79;
 const REBALANCE_IN_PROGRESS: i16 = 27;
-/// The coordinator is not there, or not yet: one comes again.
+/// Retriable errors: coordinator loading, unavailable or moved.
 const AGAIN: [i16; 3] = [14, 15, 16];
 
 #[derive(Default)]
 struct Board {
     readers: BTreeMap<u32, usize>,
-    /// Members that are to end; some say so before.
+    /// Members that must stop, and whether each leaves the group gracefully.
     dead: BTreeMap<usize, bool>,
-    /// Partitions that began to be read.
+    /// Number of times a member acquired a partition.
     taken: usize,
     wrong: Vec<String>,
 }
 
-/// What all members know.
+/// State shared by all members.
 #[derive(Clone)]
 struct World {
     address: String,
@@ -69,7 +69,7 @@ impl Member {
         GroupId(StrBytes::from_static_str(self.world.group))
     }
 
-    /// Whether it is to end, and to say so.
+    /// Returns `Some(graceful)` if the member must stop.
     fn ends(&self) -> Option<bool> {
         self.world.board().dead.get(&self.number).copied()
     }
@@ -88,7 +88,7 @@ impl Member {
         }
     }
 
-    /// Goes from what it reads to something else. Whether it gave something up.
+    /// Replaces the member's assignment. Returns whether any partition was revoked.
     fn reads(&mut self, next: BTreeSet<u32>) -> bool {
         let mut board = self.world.board();
         if board.dead.contains_key(&self.number) {
@@ -109,7 +109,7 @@ impl Member {
         gave_up
     }
 
-    /// By KIP-848.
+    /// Runs the member with the KIP-848 protocol.
     fn lives_by_heartbeats(mut self, topic_id: [u8; 16]) {
         let text = StrBytes::from_string;
         let id = text(format!("member-{}", self.number));
@@ -151,7 +151,7 @@ impl Member {
         }
     }
 
-    /// By classic groups, cooperatively: it goes on with what it owns while generations change.
+    /// Runs the member with the classic protocol and cooperative rebalancing: it keeps its partitions across generations.
     fn lives_by_generations(mut self) {
         let mut id = StrBytes::default();
         let kind = StrBytes::from_static_str("consumer");
@@ -190,7 +190,7 @@ impl Member {
                 code => return self.wrong(format!("it has no part: {code}")),
             }
             if self.reads(synced.assignment.iter().map(|p| u32::from(*p)).collect()) {
-                // What it has given up others can have once it has joined again.
+                // Rejoin, so that the revoked partitions can be reassigned.
                 continue;
             }
             let beat = HeartbeatRequest::default().with_group_id(self.group()).with_member_id(id.clone()).with_generation_id(generation);
@@ -210,7 +210,7 @@ impl Member {
     }
 }
 
-/// What a leader hands out: everybody keeps what they own up to their part of it; what is owned beyond is nobody's until it is given up.
+/// Computes the leader's assignment. Each member keeps its partitions up to its share; the excess stays unassigned until it is revoked.
 fn shared_out(joined: &JoinGroupResponse, partitions: u32) -> Vec<SyncGroupRequestAssignment> {
     let count = joined.members.len();
     if count == 0 {
@@ -238,15 +238,15 @@ fn shared_out(joined: &JoinGroupResponse, partitions: u32) -> Vec<SyncGroupReque
     joined.members.iter().zip(parts).map(assignment).collect()
 }
 
-/// How members live.
+/// Group protocol of the members.
 #[derive(Clone, Copy)]
 pub(crate) enum Sort {
-    /// By KIP-848, with the id of the topic.
+    /// KIP-848, with the topic ID.
     Consumer([u8; 16]),
     Classic,
 }
 
-/// Runs a crowd over a topic of so many partitions, and asserts that it comes to no harm.
+/// Runs the churn test on a topic and asserts exclusive, complete and sticky assignment.
 pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Sort) {
     let board = Arc::default();
     let world = World { address: node.address(), topic, group: "crowd", partitions, board };
@@ -282,7 +282,7 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Sort)
         let mut board = world.board();
         let alive: Vec<usize> = (0..threads.len()).filter(|n| !board.dead.contains_key(n)).collect();
         let victim = alive[(dice >> 33) as usize % alive.len()];
-        // Two of three say nothing.
+        // Two out of three members die without leaving the group.
         board.dead.insert(victim, (dice >> 17).is_multiple_of(3));
         board.readers.retain(|_, reader| *reader != victim);
         drop(board);
@@ -290,7 +290,7 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Sort)
     }
     wait("in the end");
     let taken = world.board().taken;
-    // A death frees the part of one member and a birth asks for as much. Were all stopped each time, it would be ten times as many.
+    // Each death and each join moves one member's share. Eager rebalancing would move ten times as many partitions.
     let part = partitions as usize / MEMBERS + 1;
     assert!(taken <= 4 * part * DEATHS, "{taken} times a partition came to another reader");
     for n in 0..threads.len() {

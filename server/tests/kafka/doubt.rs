@@ -1,4 +1,4 @@
-//! A node is asked to change the catalog, has another one do it, and that one dies before it answers.
+//! A node forwards a catalog change to the catalog leader, which dies before it responds.
 
 use crate::{epochs::NONE, ids::name, node::Node, raw::Raw};
 use kafka_protocol::messages::{
@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: i32 = 30_000;
 const UNKNOWN_TOPIC: i16 = 3;
 
-/// The place in `nodes` of the one that leads the catalog, as `server` knows it. Nodes are counted from 1, in the order in which they came.
+/// Returns the index in `nodes` of the catalog leader according to `server`. Node IDs start at 1, in join order.
 fn controller(server: &str) -> usize {
     let told = Raw::connect(server).call(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).expect("an answer");
     told.controller_id.0 as usize - 1
@@ -37,14 +37,14 @@ fn is_there(server: &str, topic: &'static str) -> bool {
     Raw::connect(server).call(12, &asked).expect("an answer").topics[0].error_code != UNKNOWN_TOPIC
 }
 
-/// Stops a node where it is: it neither ends nor answers.
+/// Suspends a node with SIGSTOP.
 fn pause(node: &Node) {
     let child = node.child.as_ref().expect("it runs");
     let asked = Command::new("kill").args(["-STOP", &child.id().to_string()]).status();
     assert!(asked.expect("kill is there").success());
 }
 
-/// What a node has asked the leader of the catalog for is done in the end, and whoever asked the node is not told of any doubt.
+/// The forwarded changes eventually succeed, and the client never sees an unknown outcome.
 pub(crate) fn a_leader_that_dies_leaves_no_doubt(mut nodes: Vec<Node>, servers: &[String]) {
     assert_eq!(create(&servers[0], "old"), NONE);
     let leader = controller(&servers[0]);
@@ -55,7 +55,7 @@ pub(crate) fn a_leader_that_dies_leaves_no_doubt(mut nodes: Vec<Node>, servers: 
         let server = other.clone();
         std::thread::spawn(move || ask(&server, topic))
     });
-    // It is passed on to the one that does not answer, and waits there while the others elect another one.
+    // The requests are forwarded to the suspended leader and wait there while the other nodes elect a new one.
     let end = Instant::now() + PATIENCE;
     while controller(other) == leader {
         assert!(Instant::now() < end, "nobody else comes to lead the catalog");

@@ -1,4 +1,4 @@
-//! Epochs of leaders (KIP-320), as a client of no library asks for them.
+//! Leader epochs (KIP-320), tested with raw requests.
 
 use crate::raw::Raw;
 use bytes::Bytes;
@@ -33,7 +33,7 @@ fn name(topic: &'static str) -> TopicName {
     TopicName(StrBytes::from_static_str(topic))
 }
 
-/// One record, not older than what is retained.
+/// Builds a batch of one record with the current time, so that retention keeps it.
 pub(crate) fn batch() -> Bytes {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_millis() as i64;
     let mut builder = Builder::new(Compression::None, 100);
@@ -42,11 +42,11 @@ pub(crate) fn batch() -> Bytes {
     builder.build(None).expect("built").freeze()
 }
 
-/// What is asked of one partition of a topic.
+/// A raw client for partition 0 of a topic.
 pub(crate) struct At {
     raw: Raw,
     topic: &'static str,
-    /// Who leads, as the last fetch has it; -1 twice if it says nothing of it.
+    /// Leader ID and epoch from the last fetch response, or (-1, -1) if it had none.
     pub(crate) now: (i32, i32),
 }
 
@@ -55,7 +55,7 @@ impl At {
         Self { raw: Raw::connect(server), topic, now: (-1, -1) }
     }
 
-    /// Who leads the first partition, and in which epoch, as both APIs have it that say so.
+    /// Returns the leader ID and epoch from Metadata, cross-checked with DescribeTopicPartitions.
     pub(crate) fn leader(&mut self) -> (i32, i32) {
         let topics = vec![MetadataRequestTopic::default().with_name(Some(name(self.topic)))];
         let told = self.raw.call(12, &MetadataRequest::default().with_topics(Some(topics))).expect("an answer");
@@ -68,7 +68,7 @@ impl At {
         (p.leader_id.0, p.leader_epoch)
     }
 
-    /// The same once it is another leader than this one, in a later epoch.
+    /// Waits for a different leader, asserts that its epoch is higher, and returns its ID and epoch.
     pub(crate) fn leader_after(&mut self, (before, epoch): (i32, i32)) -> (i32, i32) {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -82,7 +82,7 @@ impl At {
         }
     }
 
-    /// So many records, one batch each.
+    /// Produces `records` batches of one record each.
     pub(crate) fn produce(&mut self, records: usize) {
         for _ in 0..records {
             let data = PartitionProduceData::default().with_index(0).with_records(Some(batch()));
@@ -93,7 +93,7 @@ impl At {
                 let told = self.raw.call(9, &asked).expect("an answer");
                 match told.responses[0].partition_responses[0].error_code {
                     NONE => break,
-                    // It was elected just now.
+                    // The leader was only just elected.
                     NOT_LEADER_OR_FOLLOWER if Instant::now() < end => std::thread::sleep(Duration::from_millis(20)),
                     code => panic!("{code}"),
                 }
@@ -101,7 +101,7 @@ impl At {
         }
     }
 
-    /// What comes of reading from an offset: the code, where what was read diverges, and the epoch of each batch.
+    /// Fetches from `offset`. Returns the error code, the diverging epoch and offset, and the epoch of each batch.
     pub(crate) fn fetch(&mut self, offset: i64, epoch: i32, last: i32) -> (i16, (i32, i64), Vec<i32>) {
         let wanted = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
         let wanted = wanted.with_current_leader_epoch(epoch).with_last_fetched_epoch(last);
@@ -115,7 +115,7 @@ impl At {
         (p.error_code, (p.diverging_epoch.epoch, p.diverging_epoch.end_offset), epochs)
     }
 
-    /// The code, and the epoch and offset for a time.
+    /// Looks up a timestamp. Returns the error code, epoch and offset.
     pub(crate) fn list(&mut self, time: i64, epoch: i32) -> (i16, i32, i64) {
         let wanted = ListOffsetsPartition::default().with_timestamp(time).with_current_leader_epoch(epoch);
         let topic = ListOffsetsTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
@@ -124,7 +124,7 @@ impl At {
         (p.error_code, p.leader_epoch, p.offset)
     }
 
-    /// The end, as a version has it.
+    /// Returns the end offset, using the given ListOffsets version.
     fn list_in(&mut self, version: i16) -> i64 {
         let topic = ListOffsetsTopic::default().with_name(name(self.topic));
         let topic = topic.with_partitions(vec![ListOffsetsPartition::default().with_timestamp(-1)]);
@@ -132,7 +132,7 @@ impl At {
         told.topics[0].partitions[0].offset
     }
 
-    /// Where an epoch ends: the code, the epoch and the offset; in all versions alike.
+    /// Returns the error code, epoch and end offset from OffsetForLeaderEpoch, and asserts that all versions agree.
     pub(crate) fn end_of(&mut self, epoch: i32, known: i32) -> (i16, i32, i64) {
         let mut told = Vec::new();
         for version in 2..=4 {
@@ -158,7 +158,7 @@ impl At {
         }
     }
 
-    /// The offset, as a version has it that knows one group.
+    /// Returns the committed offset, using a single-group version of OffsetFetch.
     fn committed_in(&mut self, version: i16, group: &'static str) -> i64 {
         let topics = vec![OffsetFetchRequestTopic::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
         let asked = OffsetFetchRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
@@ -166,7 +166,7 @@ impl At {
         told.topics[0].partitions[0].committed_offset
     }
 
-    /// Offset and epoch.
+    /// Returns the committed offset and its leader epoch.
     fn committed(&mut self, group: &'static str) -> (i64, i32) {
         let topics = vec![OffsetFetchRequestTopics::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
         let asked = OffsetFetchRequestGroup::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
@@ -177,7 +177,7 @@ impl At {
     }
 }
 
-/// A node that is alone has one epoch.
+/// An unreplicated partition has a single epoch.
 pub(crate) fn of_a_node_that_is_alone(server: &str, topic: &'static str) {
     let mut at = At::new(server, topic);
     assert_eq!(at.leader(), (1, 1));

@@ -1,6 +1,6 @@
 //! Error codes of administrative requests, as Apache Kafka 4.1 returns them.
 //!
-//! The tables can be checked against a broker with the id 1, alone and with its defaults: name it in `KAFKA_REFERENCE` (HOST:PORT).
+//! To check the tables against Kafka, set `KAFKA_REFERENCE` to the HOST:PORT of a single broker with ID 1 and default settings.
 
 use crate::{node::Node, raw::Raw};
 use kafka_protocol::{
@@ -46,7 +46,7 @@ fn topic(name: &str) -> TopicName {
     TopicName(text(name))
 }
 
-/// A broker that is asked, and what differed from the expected codes.
+/// The broker under test, and the mismatches found so far.
 struct Broker {
     raw: Raw,
     is_reference: bool,
@@ -62,7 +62,7 @@ impl Broker {
         Self { raw: Raw::connect(&address), is_reference: reference.is_some(), faults: Vec::new(), _node: node }
     }
 
-    /// Takes note of a code that is not the expected one, and of a message beside `NONE`.
+    /// Records a mismatch if the code is unexpected, or if `NONE` comes with an error message.
     fn expect(&mut self, what: &str, expected: i16, code: i16, message: Option<&StrBytes>) {
         // Kafka leaves the message empty in some responses.
         let is_silent = message.is_none_or(|message| self.is_reference && message.is_empty());
@@ -86,7 +86,7 @@ impl Broker {
         self.expect(&format!("create {what}"), expected, response.topics[0].error_code, response.topics[0].error_message.as_ref());
     }
 
-    /// Has a topic of one partition. Kafka's brokers learn of it a little later than its controller.
+    /// Creates a one-partition topic and waits until it is visible. Kafka's brokers learn of it after the controller.
     fn have(&mut self, name: &str) {
         self.create(name, NONE, vec![new(name)], false);
         let wanted = md::MetadataRequestTopic::default().with_name(Some(topic(name)));
@@ -187,9 +187,9 @@ fn topics_are_deleted_by_their_ids() {
     broker.end();
 }
 
-/// Clients give up at once on a name that cannot be; of an unknown topic they ask again until they time out.
+/// Clients fail immediately on an invalid name, but retry an unknown topic until they time out.
 #[test]
-fn metadata_of_impossible_names_is_an_error_at_once() {
+fn metadata_rejects_invalid_topic_names() {
     let mut broker = Broker::start();
     for create in [true, false] {
         for (name, expected) in [
@@ -219,7 +219,7 @@ fn metadata_of_impossible_names_is_an_error_at_once() {
 
 /// `--num-partitions` and `--auto-create-topics-enable`, which DescribeConfigs returns under Kafka's names.
 #[test]
-fn topics_are_created_by_use_as_the_node_is_set() {
+fn topic_auto_creation_follows_node_settings() {
     for (options, expected, partitions) in
         [(["--num-partitions", "3"], NONE, 3), (["--auto-create-topics-enable", "false"], UNKNOWN_TOPIC_OR_PARTITION, 0)]
     {

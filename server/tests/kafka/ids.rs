@@ -1,4 +1,4 @@
-//! Topics by their ids (KIP-516), and whom to ask instead (KIP-951), as a client of no library has them.
+//! Topic IDs (KIP-516) and leader hints (KIP-951), tested with raw requests.
 
 use crate::{
     epochs::{NOT_LEADER_OR_FOLLOWER, batch},
@@ -21,14 +21,14 @@ const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const UNKNOWN_TOPIC_ID: i16 = 100;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What is told of one partition: the code, who leads and in which epoch, and where brokers live that are named.
+/// Result for one partition: error code, leader ID and epoch, and the endpoints of the brokers named.
 type Told = (i16, (i32, i32), Vec<(i32, String)>);
 
 pub(crate) fn name(topic: &'static str) -> TopicName {
     TopicName(StrBytes::from_static_str(topic))
 }
 
-/// A topic as a client has it.
+/// A topic's name and ID.
 #[derive(Clone, Copy)]
 pub(crate) struct Topic {
     name: &'static str,
@@ -36,7 +36,7 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
-    /// The one of this name, once there is one, and not this one.
+    /// Waits until the topic exists with a leader and an ID other than `old_id`.
     pub(crate) fn of(raw: &mut Raw, topic: &'static str, but: Uuid) -> Self {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -51,7 +51,7 @@ impl Topic {
         }
     }
 
-    /// Writes a record, in a version that has the topic's id or one that has its name.
+    /// Produces a record, by topic ID or by name depending on `version`.
     fn produce(self, raw: &mut Raw, version: i16) -> Told {
         let data = PartitionProduceData::default().with_records(Some(batch()));
         let data = TopicProduceData::default().with_partition_data(vec![data]);
@@ -64,12 +64,12 @@ impl Topic {
         (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), homes.collect())
     }
 
-    /// Reads from the start, in such a version, in this session.
+    /// Fetches from offset 0 in the given session.
     fn fetch(self, raw: &mut Raw, version: i16, session: (i32, i32), forgotten: &[Self]) -> FetchResponse {
         self.fetch_at(raw, version, session, forgotten, (0, 10))
     }
 
-    /// The same from an offset, waiting for so many milliseconds.
+    /// Fetches from `offset`, waiting up to `wait` ms.
     fn fetch_at(
         self,
         raw: &mut Raw,
@@ -87,7 +87,7 @@ impl Topic {
         raw.call(version, &asked.with_session_id(id).with_session_epoch(epoch)).expect("an answer")
     }
 
-    /// The same without a session: the bytes of the records, and what else is told.
+    /// Fetches from offset 0 without a session. Returns the size of the records and the partition result.
     fn read(self, raw: &mut Raw, version: i16) -> (usize, Told) {
         let told = self.fetch(raw, version, (0, -1), &[]);
         let (topic, p) = (&told.responses[0], &told.responses[0].partitions[0]);
@@ -104,7 +104,7 @@ fn codes(answer: &FetchResponse) -> Vec<(Uuid, i16, bool)> {
     all.map(|(id, p)| (id, p.error_code, p.records.as_ref().is_some_and(|records| !records.is_empty()))).collect()
 }
 
-/// A topic is deleted and made anew by `again`: whoever knows the one before by its id neither writes to the new one nor reads it.
+/// After `recreate` deletes and recreates a topic, the old topic ID can neither write to nor read from the new topic.
 pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again: impl FnOnce()) {
     let mut raw = Raw::connect(server);
     let old = Topic::of(&mut raw, topic, Uuid::nil());
@@ -119,7 +119,7 @@ pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again:
     let mut reader = Raw::connect(server);
     let begun = old.fetch(&mut reader, 18, (0, 0), &[]);
     assert_eq!(codes(&begun), [(old.id, NONE, true)]);
-    // Whoever waits for more of the old one is not given what is written to the new one.
+    // A fetch waiting on the old topic must not receive records of the new one.
     let mut patient = Raw::connect(server);
     let waits = std::thread::spawn(move || codes(&old.fetch_at(&mut patient, 18, (0, -1), &[], (3, 20_000))));
     again();
@@ -141,7 +141,7 @@ pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again:
     assert_eq!(codes(&new.fetch(&mut reader, 18, (session, 3), &[old])), [(new.id, NONE, true)], "and forgets it");
 }
 
-/// Whoever may see a topic, and neither write to it nor read it, is told so, by its id as by its name.
+/// A client with only Describe permission gets authorization errors for produce and fetch, by ID and by name.
 pub(crate) fn one_that_is_forbidden(server: &str, topic: &'static str) {
     let mut raw = Raw::connect(server);
     let known = Topic::of(&mut raw, topic, Uuid::nil());
@@ -156,7 +156,7 @@ pub(crate) fn one_that_is_forbidden(server: &str, topic: &'static str) {
     assert_eq!(codes(&begun), [(known.id, TOPIC_AUTHORIZATION_FAILED, false)], "in a session, too");
 }
 
-/// Whoever asks a node that does not lead is told who does, and where that one lives, in the versions that say so.
+/// A follower returns the current leader and its endpoint, in the versions that support them.
 pub(crate) fn who_leads_is_told(other: &str, topic: &'static str, leader: (i32, i32), home: &str) {
     let mut raw = Raw::connect(other);
     let known = Topic::of(&mut raw, topic, Uuid::nil());

@@ -1,4 +1,4 @@
-//! Apache Kafka's own client, in Java, and its command line tools: fetched and compiled by Maven, both installed where they are missing.
+//! Runs Apache Kafka's Java client and command line tools, built with Maven. Installs Java and Maven if they are missing.
 
 use crate::python::{Running, done, done_with};
 use std::{
@@ -8,18 +8,18 @@ use std::{
     sync::Mutex,
 };
 
-/// So long, in seconds, may one program take.
+/// Timeout of one program, in seconds.
 const PATIENCE: &str = "180";
 
-/// Programs of `clients`, in a directory of their own.
+/// A set of Java programs in one subdirectory of `clients`.
 #[derive(Clone, Copy)]
 pub(crate) struct Programs(&'static str);
 
-/// Those that need the client alone.
+/// Programs that need only the client library.
 pub(crate) const CLIENT: Programs = Programs("java");
-/// Those that need Kafka Streams.
+/// Programs that need Kafka Streams.
 pub(crate) const STREAMS: Programs = Programs("streams");
-/// Those that need Kafka's tools.
+/// Programs that need Kafka's tools.
 pub(crate) const TOOLS: Programs = Programs("tools");
 
 impl Programs {
@@ -47,17 +47,17 @@ impl Programs {
         built.insert(self.0);
     }
 
-    /// Runs one to its end; what it checks holds.
+    /// Runs a program and asserts that it succeeds.
     pub(crate) fn run(self, class: &str, args: &[&str]) {
         done(class, self.command(class, args).output().expect("timeout is there"));
     }
 
-    /// The same for one that says something in between: then `meanwhile` is done, and it is told so.
+    /// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program resume.
     pub(crate) fn run_with(self, class: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
         done_with(class, &mut self.command(class, args), meanwhile);
     }
 
-    /// Begins one that runs beside others.
+    /// Starts a program in the background.
     pub(crate) fn begin(self, class: &str, args: &[&str]) -> Running {
         Running::begin(class, &mut self.command(class, args))
     }

@@ -1,4 +1,4 @@
-//! Debian's kcat, installed where it is missing.
+//! Runs Debian's kcat, installing it if it is missing.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +7,7 @@ use std::{
     sync::Once,
 };
 
-/// So long, in seconds, may one command take.
+/// Timeout of one command, in seconds.
 const PATIENCE: &str = "120";
 
 pub(crate) struct Kcat {
@@ -53,12 +53,12 @@ impl Kcat {
         succeeded(child.wait_with_output().expect("it ends"));
     }
 
-    /// What there is, from the beginning if the arguments say nothing else.
+    /// Consumes to the end, from the beginning unless `args` gives an offset.
     pub(crate) fn consume(&self, args: &[&str]) -> String {
         succeeded(self.command("-C", &[&["-e", "-q"], args].concat()).output().expect("it is installed"))
     }
 
-    /// What a group reads, up to the ends.
+    /// Consumes to the end as a member of `group`.
     pub(crate) fn group(&self, group: &str, topics: &[&str]) -> String {
         let args = ["-e", "-q", "-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=6000"];
         succeeded(self.command("-G", &[&[group], topics, &args].concat()).output().expect("it is installed"))
@@ -69,13 +69,13 @@ impl Kcat {
         succeeded(self.command("-Q", &["-t", what]).output().expect("it is installed"))
     }
 
-    /// All that Metadata tells.
+    /// Returns the cluster metadata listing.
     pub(crate) fn list(&self) -> String {
         succeeded(self.command("-L", &[]).output().expect("it is installed"))
     }
 }
 
-/// Topics and how many partitions they have, out of a list.
+/// Parses a metadata listing into partition counts by topic.
 pub(crate) fn listed(list: &str) -> BTreeMap<String, usize> {
     let topic = |line: &str| {
         let (name, rest) = line.trim().strip_prefix("topic \"")?.split_once("\" with ")?;

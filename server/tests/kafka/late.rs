@@ -1,5 +1,6 @@
-//! What comes late in transactions, by a producer of the first protocol that no library would be: what is still under way when a transaction ends is no part of the next one
-//! (Jepsen's analysis of Bufstream 0.1.0), and readers are told of each transaction that was given up once.
+//! Delayed and reordered requests in transaction protocol version 1, sent by a raw producer.
+//!
+//! A write that is in flight when a transaction ends must not become part of the next one (Jepsen's analysis of Bufstream 0.1.0). A fetch reports each aborted transaction once.
 
 use crate::{client, node::Node, raw::Raw};
 use bytes::Bytes;
@@ -28,7 +29,7 @@ const INVALID_TOPIC: i16 = 17;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 const COMMITTED: i8 = 1;
 
-/// A producer of the first protocol, whose requests come in whatever order the test wants.
+/// A producer of transaction protocol version 1 that can send its requests in any order.
 struct Tx {
     raw: Raw,
     id: &'static str,
@@ -61,7 +62,7 @@ impl Tx {
         added.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
     }
 
-    /// One record; its code and offset.
+    /// Produces one record and returns the error code and offset.
     fn produce(&mut self, sequence: i32) -> (i16, i64) {
         let mut builder = Builder::new(Compression::None, 100);
         builder.set_transactional();
@@ -84,11 +85,11 @@ impl Tx {
     }
 }
 
-/// What a native client reads of transactions while they are open, and when they have ended: committed records alone, in order, or all that there are.
+/// Checks what a native client reads at both isolation levels, while transactions are open and after they end.
 pub(crate) async fn native_clients_read_what_was_committed(address: &str, client: &Client, topic: &'static str) {
     let (mut ended, mut open) = tokio::task::block_in_place(|| {
         let (mut one, mut two) = (Tx::begin(address, "one", topic), Tx::begin(address, "two", topic));
-        // Offsets 0 to 7: what is given up begins within what takes effect, and the other way round.
+        // Offsets 0 to 7: aborted and committed transactions are interleaved.
         assert_eq!((one.add(), one.produce(0)), (NONE, (NONE, 0)));
         assert_eq!((two.add(), two.produce(0)), (NONE, (NONE, 1)));
         assert_eq!((one.end(true), two.produce(1), two.end(false)), (NONE, (NONE, 3), NONE));
@@ -148,7 +149,7 @@ async fn replayed(replay: Replay) -> Vec<(u64, String)> {
     seen
 }
 
-/// So many records of a consumer.
+/// Polls until at least `n` records have arrived.
 async fn polled(consumer: &mut Consumer, n: usize) -> Vec<(u64, String)> {
     let end = Instant::now() + Duration::from_secs(60);
     let mut seen = Vec::new();
@@ -159,7 +160,7 @@ async fn polled(consumer: &mut Consumer, n: usize) -> Vec<(u64, String)> {
     seen
 }
 
-/// Markers from outside, as `kafka-transactions abort` has them: they end nothing that a coordinator will end, and nothing takes effect by them.
+/// External markers, as from `kafka-transactions abort`, never commit a transaction or end one that a coordinator manages.
 pub(crate) fn nobody_tears_a_transaction(address: &str, topic: &'static str) {
     let mut tx = Tx::begin(address, "torn", topic);
     let mut mark = {
@@ -191,7 +192,7 @@ pub(crate) fn nobody_tears_a_transaction(address: &str, topic: &'static str) {
     assert_eq!(markers(partition.records.as_ref().expect("records")), [(2, true), (4, true)]);
 }
 
-/// Up to where readers of committed records see.
+/// Returns the last stable offset.
 fn stable(raw: &mut Raw, topic: &'static str) -> i64 {
     let partition = ListOffsetsPartition::default().with_partition_index(0).with_timestamp(-1);
     let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
@@ -218,12 +219,12 @@ pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, top
     assert_eq!(tx.end(true), NONE, "it is asked again");
     assert_eq!(tx.end(false), INVALID_TXN_STATE, "it is decided");
     assert_eq!(stable(&mut tx.raw, topic), 2);
-    // The next one of the same epoch.
+    // The next transaction, with the same epoch.
     assert_eq!(tx.add(), NONE);
     assert_eq!(tx.produce(1), (NONE, 2));
     assert_eq!(tx.produce(1), (NONE, 2), "it is sent again");
     assert_eq!(stable(&mut tx.raw, topic), 2);
-    // Somebody takes its place: what it has open is given up, and it writes no more.
+    // A new instance fences the producer and aborts its open transaction.
     let mut next = Tx::begin(address, "late", topic);
     assert_eq!((next.producer, next.epoch > tx.epoch), (tx.producer, true));
     assert_eq!(tx.produce(2), (INVALID_PRODUCER_EPOCH, -1));
@@ -240,14 +241,14 @@ pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, top
     assert_eq!(markers(partition.records.as_ref().expect("records")), [(1, true), (3, false), (5, true)]);
 }
 
-/// Offsets of markers, and whether what they end took effect.
+/// Returns the offset of each transaction marker and whether it is a commit.
 fn markers(records: &Bytes) -> Vec<(u64, bool)> {
     let batches = millpond_batch::split(records).map(|batch| batch.expect("whole batches"));
     let marker = |(header, bytes): (Header, &[u8])| Some((header.base_offset, Marker::of(&Bytes::copy_from_slice(bytes), &header)?.commit));
     batches.filter_map(marker).collect()
 }
 
-/// A fetch that waits reads in several turns, and a transaction that was given up lies in two of them.
+/// A long-polling fetch reads several times, and an aborted transaction spans two of the reads.
 pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str) {
     let mut first = Tx::begin(address, "given-up", topic);
     let mut second = Tx::begin(address, "open", topic);
@@ -257,10 +258,10 @@ pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str)
     assert_eq!(stable(&mut first.raw, topic), 1, "before what is open");
     let reader = std::thread::spawn({
         let mut raw = Raw::connect(address);
-        // More than there will be: it waits until its time is up.
+        // `min_bytes` is never reached, so the fetch waits until it times out.
         move || fetch(&mut raw, topic, 1 << 20)
     });
-    // By then it has read what it could.
+    // Let the fetch read the available records first.
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(second.end(true), NONE);
     let told = reader.join().expect("an answer");
@@ -270,8 +271,7 @@ pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str)
     assert_eq!(aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(), [(first.producer, 0)]);
 }
 
-/// A client that may write by one transactional id names the producer of another one: its records must not get into the transaction of that producer, whose next
-/// record would then count as a repetition and be lost.
+/// A client authorized for one transactional ID uses the producer ID of another. Its records must be rejected; otherwise the real producer's next record would be dropped as a duplicate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn producer_of_another_transactional_id_is_refused() {
     const INVALID_PRODUCER_ID_MAPPING: i16 = 49;

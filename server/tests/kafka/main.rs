@@ -1,4 +1,4 @@
-//! Kafka's protocol against a real server: a real client (Debian's kcat, with librdkafka 2.0.2, which takes small mistakes amiss), and bytes that no client sends.
+//! Kafka protocol tests against a real server, with raw requests and real clients such as Debian's kcat (librdkafka 2.0.2, which is strict about protocol errors).
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
 
 mod commits;
@@ -48,7 +48,7 @@ async fn whole(client: &Client) {
     }
 }
 
-/// Three nodes that have what belongs to a cluster of three, their addresses, and a client.
+/// Starts a fully replicated three-node cluster. Returns the nodes, their addresses and a client.
 async fn three() -> (Vec<Node>, Vec<String>, Client) {
     let mut nodes = vec![Node::start()];
     while nodes.len() < 3 {
@@ -61,7 +61,7 @@ async fn three() -> (Vec<Node>, Vec<String>, Client) {
     (nodes, servers, client)
 }
 
-/// What one protocol has written the other reads: keys, nulls, headers (one twice), timestamps and offsets.
+/// Keys, nulls, headers (including a duplicate), timestamps and offsets are the same through both protocols.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kafka_clients_and_native_ones_read_what_the_other_wrote() {
     let node = Node::start();
@@ -92,9 +92,9 @@ fn text(bytes: Option<impl AsRef<[u8]>>) -> String {
     bytes.map_or_else(|| "null".into(), |bytes| String::from_utf8_lossy(bytes.as_ref()).into_owned())
 }
 
-/// Every compression, every level of acknowledgement, an idempotent producer, more records than go into one batch; and after a SIGKILL all is there.
+/// Acknowledged records survive SIGKILL with every codec, `acks=1` and `acks=all`, an idempotent producer, and multiple batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_kcat_was_acknowledged_is_there_after_a_kill() {
+async fn acknowledged_kcat_records_survive_a_kill() {
     let mut node = Node::start();
     let kcat = Kcat::new(&node.address());
     let numbers: String = (0..20_000).map(|n| format!("{n}\n")).collect();
@@ -119,7 +119,7 @@ async fn what_kcat_was_acknowledged_is_there_after_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topics_are_made_when_they_are_asked_for_and_listed_with_their_partitions() {
+async fn topics_are_auto_created_and_listed_with_their_partitions() {
     let node = Node::start();
     let kcat = Kcat::new(&node.address());
     let client = client(&node).await;
@@ -138,9 +138,9 @@ async fn topics_are_made_when_they_are_asked_for_and_listed_with_their_partition
     assert_eq!(places.len(), 60, "each key in one partition");
 }
 
-/// Groups as librdkafka has them, by both of its ways of moving partitions: eager, and cooperative.
+/// librdkafka consumer groups with eager and cooperative rebalancing.
 #[test]
-fn groups_of_librdkafka_share_out_go_on_and_are_administered() {
+fn librdkafka_groups_rebalance_resume_and_are_administered() {
     let node = Node::start();
     for strategy in ["range", "cooperative-sticky"] {
         python::run("confluent.py", &[&node.address(), strategy]);
@@ -157,7 +157,7 @@ fn offset_commits_are_accepted_as_by_kafka() {
     python::run("assigned.py", &[&node.address()]);
 }
 
-/// A node that is stopped in order has written who has left.
+/// A clean shutdown persists which members have left.
 #[test]
 fn a_restarted_node_does_not_wait_for_members_that_had_left() {
     let mut node = Node::start();
@@ -169,18 +169,18 @@ fn a_restarted_node_does_not_wait_for_members_that_had_left() {
     });
 }
 
-/// Groups as Kafka's own client has them, with members by name, too.
+/// Consumer groups of the Java client, including static members.
 #[test]
-fn groups_of_the_java_client_share_out_go_on_and_are_administered() {
+fn java_groups_rebalance_resume_and_are_administered() {
     let node = Node::start();
     for assignor in ["RangeAssignor", "CooperativeStickyAssignor"] {
         java::CLIENT.run("Groups", &[&node.address(), assignor]);
     }
 }
 
-/// Groups whose partitions the server shares out (KIP-848), as librdkafka has them: in both of the ways that there are, with topics by a pattern, and over a SIGKILL.
+/// librdkafka groups with server-side assignment (KIP-848): both assignors, regex subscriptions, and a SIGKILL.
 #[test]
-fn groups_of_librdkafka_by_kip_848_go_on_after_a_kill() {
+fn librdkafka_kip_848_groups_survive_a_kill() {
     let mut node = Node::start();
     for assignor in ["uniform", "range"] {
         python::run_with("confluent.py", &[&node.address(), assignor, "consumer"], |_| {
@@ -190,9 +190,9 @@ fn groups_of_librdkafka_by_kip_848_go_on_after_a_kill() {
     }
 }
 
-/// The same as Kafka's own client has them, with members by name and their epochs.
+/// KIP-848 groups of the Java client, including static members and member epochs.
 #[test]
-fn groups_of_the_java_client_by_kip_848_go_on_after_a_kill() {
+fn java_kip_848_groups_survive_a_kill() {
     let mut node = Node::start();
     for assignor in ["uniform", "range"] {
         java::CLIENT.run_with("Groups", &[&node.address(), assignor, "consumer"], |_| {
@@ -202,14 +202,14 @@ fn groups_of_the_java_client_by_kip_848_go_on_after_a_kill() {
     }
 }
 
-/// Transactions as Kafka's own client has them, by the second protocol (KIP-890): what is read of them, fencing, positions, timeouts, and what is told of them.
+/// Java client with transaction protocol version 2 (KIP-890): isolation, fencing, offset commits, timeouts and admin queries.
 #[test]
 fn transactions_of_the_java_client() {
     let node = Node::start();
     java::CLIENT.run("Transactions", &[&node.address(), "java", "1"]);
 }
 
-/// By the first protocol, as librdkafka, kafka-python and aiokafka have them.
+/// These clients use transaction protocol version 1.
 #[test]
 fn transactions_of_librdkafka_kafka_python_and_aiokafka() {
     let node = Node::start();
@@ -218,9 +218,9 @@ fn transactions_of_librdkafka_kafka_python_and_aiokafka() {
     }
 }
 
-/// As a client that is late with everything has it.
+/// A raw client sends delayed transactional requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_late_in_transactions_changes_nothing() {
+async fn late_transactional_requests_have_no_effect() {
     let node = Node::start();
     for topic in ["late", "given-up", "torn"] {
         client(&node).await.admin().create_topic(NewTopic::new(topic).partitions(1)).await.expect("created");
@@ -234,7 +234,7 @@ async fn what_is_late_in_transactions_changes_nothing() {
     .expect("it ends");
 }
 
-/// Our own clients read committed records alone, unless they are told otherwise.
+/// Native clients read only committed records by default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn native_clients_read_what_transactions_of_kafka_have_committed() {
     let node = Node::start();
@@ -243,7 +243,7 @@ async fn native_clients_read_what_transactions_of_kafka_have_committed() {
     late::native_clients_read_what_was_committed(&node.address(), &client, "committed").await;
 }
 
-/// Whether all is to be run (`make kafka-compat`), or what there is time for each day.
+/// Returns whether to run the full suite (`make kafka-compat`) instead of the short one.
 fn is_whole() -> bool {
     std::env::var("KAFKA_COMPAT").is_ok_and(|what| what == "all")
 }
@@ -262,13 +262,12 @@ fn kafka_streams_counts_exactly_once_over_a_kill() {
     }
 }
 
-/// Three nodes, of which one is killed while records are consumed, changed and produced in transactions: each is in the result once, and in order. Then every
-/// client's transactions on all three.
+/// One of three nodes is killed during a transactional consume-transform-produce loop. Each record must appear in the output once and in order. Then every client's transaction tests run on the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_outlive_a_node() {
     let (mut nodes, servers, admin) = three().await;
     let servers = servers.join(",");
-    // Twice as many records, and again after each node, if all is to be run.
+    // The full suite uses twice as many records and kills each node three times.
     let (times, records) = if is_whole() { (3, "3000") } else { (1, "1500") };
     for n in 0..times * nodes.len() {
         let victim = &mut nodes[n % 3];
@@ -282,7 +281,7 @@ async fn transactions_outlive_a_node() {
     }
 }
 
-/// kcat, librdkafka of today, and Java with groups of both sorts, on three nodes that are killed one after the other.
+/// kcat, current librdkafka, and Java with both group protocols run while three nodes are killed in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_outlive_nodes() {
     let (mut nodes, servers, client) = three().await;
@@ -296,16 +295,15 @@ fn topics_are_administered_by_the_java_client() {
 }
 
 #[test]
-fn groups_of_kafka_python_and_aiokafka_share_out_and_go_on() {
+fn kafka_python_and_aiokafka_groups_rebalance_and_resume() {
     let node = Node::start();
     python::run("kafka_python.py", &[&node.address()]);
     python::run("aiokafka_group.py", &[&node.address()]);
 }
 
-/// Kafka Connect keeps all that it knows in topics, which are compacted, and shares its work out by a protocol of its own: a second worker goes on where the
-/// first one has ended, after the server was killed.
+/// Kafka Connect stores its state in compacted topics and uses its own group protocol. After the server is killed, a second worker resumes where the first stopped.
 #[test]
-fn kafka_connect_copies_files_and_goes_on() {
+fn kafka_connect_copies_files_and_resumes() {
     let mut node = Node::start();
     let dir = tempfile::tempdir().expect("a directory");
     let at = dir.path().display().to_string();
@@ -315,10 +313,9 @@ fn kafka_connect_copies_files_and_goes_on() {
     java::TOOLS.run("Connect", &[&node.address(), &at, "1000", "2000"]);
 }
 
-/// Three nodes, of which the one that looks after a group is killed, once for each sort of group: records go on, nobody shares out anew, and nothing is lost or read
-/// twice.
+/// Kills the group coordinator of a three-node cluster, once per group protocol. Consumption continues with no rebalance, loss or duplicates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_outlives_the_node_that_looks_after_it() {
+async fn group_survives_coordinator_failure() {
     let (mut nodes, servers, _) = three().await;
     for sort in ["classic", "consumer"] {
         python::run_with("failover.py", &[&servers.join(","), sort], |said| {
@@ -327,31 +324,32 @@ async fn a_group_outlives_the_node_that_looks_after_it() {
         });
         nodes.iter_mut().filter(|node| node.child.is_none()).for_each(Node::serve);
     }
-    // Any node may be asked for what only one of them can do.
+    // Any node accepts requests that only one node can execute.
     for node in &nodes {
         java::CLIENT.run("Administration", &[&node.address(), "3"]);
     }
     java::TOOLS.run("Tools", &[&servers.join(","), "3"]);
 }
 
-/// Which epochs a node that is alone has, and where they end; others than its own are refused.
+/// A single node reports its leader epoch and that epoch's end offset, and rejects other epochs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn epochs_of_leaders_are_told_and_checked() {
+async fn leader_epochs_are_reported_and_checked() {
     let node = Node::start();
     client(&node).await.admin().create_topic(NewTopic::new("alone").partitions(1)).await.expect("created");
     tokio::task::spawn_blocking(move || epochs::of_a_node_that_is_alone(&node.address(), "alone")).await.expect("it ends");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_of_which_a_dying_node_says_nothing_is_made_by_the_next_one() {
+async fn forwarded_catalog_change_is_retried_on_the_next_leader() {
     let (nodes, servers, _) = three().await;
     doubt::a_leader_that_dies_leaves_no_doubt(nodes, &servers);
 }
 
-/// Three nodes, of which the leader is killed: all say who leads and in which epoch, whether they have a replica or not, a later one has a later epoch, and what was written
-/// under each is known. Clients read on, and those that go on from positions of an epoch before ask where that has ended.
+/// Kills the leader in a three-node cluster.
+///
+/// All nodes, with or without a replica, report the same leader and epoch. The epoch increases, and each epoch's offset range is known. Clients keep reading; those that resume from an earlier epoch request its end offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn epochs_of_leaders_grow_over_a_failover_and_clients_read_on() {
+async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
     let (mut nodes, servers, admin) = three().await;
     for (topic, replicas) in [("everywhere", 3), ("somewhere", 1)] {
         admin.admin().create_topic(NewTopic::new(topic).partitions(1).replication(replicas)).await.expect("created");
@@ -386,7 +384,7 @@ async fn epochs_of_leaders_grow_over_a_failover_and_clients_read_on() {
     assert_eq!(follower.fetch(0, new, -1).0, epochs::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(follower.now, now, "it says who leads instead");
     ids::who_leads_is_told(other, "everywhere", now, &servers[now.0 as usize - 1]);
-    // A node that comes back hears of it, and so it is after a restart of all.
+    // A restarted node learns the new epoch, and epochs survive a restart of all nodes.
     nodes[before.0 as usize - 1].serve();
     whole(&admin).await;
     let again = epochs::At::new(&servers[before.0 as usize - 1], "everywhere").leader();
@@ -398,7 +396,7 @@ async fn epochs_of_leaders_grow_over_a_failover_and_clients_read_on() {
     whole(&admin).await;
     let told = epochs::At::new(&servers[0], "everywhere").leader_after((-1, new));
     assert!(told.1 > new);
-    // Whoever should lead may be about to.
+    // Try all nodes, since leadership may be moving to the preferred leader.
     let ends = [old, new].map(|epoch| {
         let mut asked = servers.iter().cycle().take(3 * 1_000).map(|server| epochs::At::new(server, "everywhere").end_of(epoch, -1));
         asked.find(|told| told.0 == epochs::NONE).expect("somebody leads")
@@ -419,9 +417,9 @@ async fn epochs_of_leaders_grow_over_a_failover_and_clients_read_on() {
     }
 }
 
-/// A client that knows a topic by its id does not take one that was made anew for it, whatever their names are.
+/// A client that uses topic IDs does not confuse a topic with a recreated one of the same name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_that_is_made_anew_has_another_id() {
+async fn recreated_topic_has_a_new_id() {
     let node = Node::start();
     let admin = client(&node).await;
     let make = async || admin.admin().create_topic(NewTopic::new("again").partitions(1)).await.expect("created");
@@ -436,15 +434,15 @@ async fn a_topic_that_is_made_anew_has_another_id() {
     });
 }
 
-/// Sessions of fetches as a client of no library has them: what has not changed is not told, and who has none is told so.
+/// Fetch sessions with raw requests: unchanged partitions are omitted, and an unknown session is an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_of_fetches_say_what_has_changed() {
+async fn fetch_sessions_return_only_changes() {
     let node = Node::start();
     client(&node).await.admin().create_topic(NewTopic::new("kept").partitions(3)).await.expect("created");
     tokio::task::spawn_blocking(move || sessions::what_has_changed_is_told(&node.address(), "kept")).await.expect("it ends");
 }
 
-/// Kafka's own client reads 200 partitions in a session: its requests are small, and it reads on after the node has lost the session with the connection.
+/// The Java client reads 200 partitions in a fetch session. Its requests stay small, and it continues after the session is lost with the connection.
 #[test]
 fn the_java_client_reads_in_a_session() {
     let mut node = Node::start();
@@ -454,16 +452,16 @@ fn the_java_client_reads_in_a_session() {
     });
 }
 
-/// Kafka's own command line tools, on a node that is alone.
+/// Runs Kafka's command line tools against a single node.
 #[test]
 fn kafkas_command_line_tools_work() {
     let node = Node::start();
     java::TOOLS.run("Tools", &[&node.address(), "1"]);
 }
 
-/// Members come and go by the hundred: no partition has two readers at any time, none is without one in the end, and whoever stays goes on.
+/// Under heavy churn, no partition ever has two owners, every partition ends up with one, and surviving members keep reading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_of_members_by_kip_848_reads_everything_once_whoever_dies() {
+async fn kip_848_assignment_stays_exclusive_under_churn() {
     const PARTITIONS: u32 = 200;
     let node = Node::start();
     client(&node).await.admin().create_topic(NewTopic::new("wide").partitions(PARTITIONS)).await.expect("created");
@@ -472,7 +470,7 @@ async fn a_crowd_of_members_by_kip_848_reads_everything_once_whoever_dies() {
     let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![named]))).expect("an answer");
     let topic_id = told.topics[0].topic_id;
     assert!(!topic_id.is_nil());
-    // The other way round, it is found by its id, and one of another id is not.
+    // Lookup by ID finds the topic, and fails for an unknown ID.
     let by_id = |id| MetadataRequestTopic::default().with_topic_id(id).with_name(None);
     let strange = TryFrom::try_from(vec![7; 16]).expect("sixteen bytes");
     let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(strange)]))).expect("an answer");
@@ -484,16 +482,16 @@ async fn a_crowd_of_members_by_kip_848_reads_everything_once_whoever_dies() {
         .expect("it ends");
 }
 
-/// The same for classic groups that share out cooperatively.
+/// The churn test for classic groups with cooperative rebalancing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_of_classic_members_reads_everything_once_whoever_dies() {
+async fn classic_assignment_stays_exclusive_under_churn() {
     let node = Node::start();
     tokio::task::spawn_blocking(move || crowd::run(&node, "wide", 200, Sort::Classic)).await.expect("it ends");
 }
 
-/// A group of Debian's kcat goes on after the node was killed, and our own client sees what it has come to.
+/// A kcat group resumes after the node is killed, and the native client sees its committed offsets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_of_kcat_goes_on_after_a_kill() {
+async fn kcat_group_resumes_after_a_kill() {
     let mut node = Node::start();
     let kcat = Kcat::new(&node.address());
     kcat.produce(&["-t", "numbers"], &(0..100).map(|n| format!("{n}\n")).collect::<String>());
@@ -507,9 +505,9 @@ async fn a_group_of_kcat_goes_on_after_a_kill() {
     assert_eq!(described.positions.iter().filter_map(|at| at.position.as_ref()).map(|p| p.offset).sum::<u64>(), 102);
 }
 
-/// Answers come in the order of the requests, a byte at a time is enough, and what is not to be acknowledged is not answered.
+/// Responses are in request order, even if the requests arrive one byte at a time.
 #[test]
-fn requests_are_answered_in_their_order_however_they_arrive() {
+fn responses_are_in_request_order() {
     let node = Node::start();
     let mut raw = Raw::connect(&node.address());
     let mut all = Vec::new();
@@ -522,18 +520,18 @@ fn requests_are_answered_in_their_order_however_they_arrive() {
     for number in 0..20 {
         assert_eq!(raw.receive().expect("an answer").0, number);
     }
-    // What follows a body is ignored, as by Kafka: librdkafka 2.16 sends three bytes behind a request for all topics.
+    // Trailing bytes are ignored, as in Kafka: librdkafka 2.16 sends three extra bytes after a request for all topics.
     raw.send(&raw::request(20, 3, 4, &[0, 0, 0, 0, 1, 9, 9, 9]));
     assert_eq!(raw.receive().expect("an answer").0, 20);
-    // A version that nobody knows is answered in version 0, with what there is (KIP-511).
+    // An unknown version gets a version 0 response that lists the supported versions (KIP-511).
     raw.send(&raw::api_versions(77, 99));
     let (number, body) = raw.receive().expect("an answer");
     assert_eq!((number, &body[..2]), (77, &[0, 35][..]));
 }
 
-/// Whatever comes, the connection ends with it and others are served.
+/// A malformed request closes its connection and does not affect others.
 #[test]
-fn bytes_that_are_no_requests_end_their_connection_only() {
+fn malformed_request_closes_only_its_connection() {
     let node = Node::start();
     let mut beside = Raw::connect(&node.address());
     let hello = raw::api_versions(1, 3);
@@ -559,7 +557,7 @@ fn bytes_that_are_no_requests_end_their_connection_only() {
         beside.send(&raw::api_versions(5, 3));
         assert_eq!(beside.receive().map(|(number, _)| number), Some(5), "{what}: others are served");
     }
-    // Half a request and silence keep nobody, and a client that goes away says nothing.
+    // Clients that stall mid-request and then disconnect do not block others.
     let began = Instant::now();
     let silent: Vec<Raw> = (0..200)
         .map(|n| {
@@ -574,31 +572,31 @@ fn bytes_that_are_no_requests_end_their_connection_only() {
     assert!(began.elapsed() < Duration::from_secs(30));
 }
 
-/// Java, librdkafka of today and of Debian, kafka-python, aiokafka and our own client, on three nodes.
+/// Java, current and Debian librdkafka, kafka-python, aiokafka and the native client, on three nodes.
 #[test]
-fn clients_of_all_sorts_speak_tls() {
+fn all_clients_support_tls() {
     secure::all_clients_speak_tls();
 }
 
 /// Java, on three nodes with ACLs.
 #[test]
-fn users_have_the_rights_that_acls_give_them() {
+fn users_are_authorized_by_acls() {
     secure::users_have_rights();
 }
 
-/// Java, librdkafka of Debian and the command.
+/// Java, Debian's librdkafka and the CLI.
 #[test]
-fn certificates_say_who_clients_are() {
+fn clients_authenticate_with_certificates() {
     secure::certificates_say_who_clients_are();
 }
 
-/// The same clients of Kafka, by SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN.
+/// The Kafka clients with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN.
 #[test]
-fn clients_of_all_sorts_show_who_they_are() {
+fn all_clients_authenticate_with_sasl() {
     secure::clients_show_who_they_are();
 }
 
-/// What a producer says in the header of a batch is not believed, and its records are read before they are acknowledged.
+/// Batch headers are not trusted: records are validated before they are acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn produced_batches_are_validated() {
     let node = Node::start();

@@ -1,4 +1,4 @@
-//! Clients at all that they can do (topics, writing, groups whose members change, transactions, replays), on three nodes that are killed one after the other.
+//! Client workloads (admin, produce, group rebalances, transactions, replays) while three nodes are killed in turn.
 
 use crate::{
     java,
@@ -21,30 +21,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a node is gone, and how long all are there between two.
+/// Downtime of each node, and the pause before the next kill.
 const GONE: Duration = Duration::from_secs(2);
-/// A line of kcat comes as often.
+/// Interval between lines produced by kcat.
 const EVERY: Duration = Duration::from_millis(10);
-/// So long may what was written take to be read.
+/// Timeout for consuming all produced records.
 const PATIENCE: Duration = Duration::from_secs(60);
 const TOPIC: &str = "outlive-kcat";
 const PARTITIONS: u32 = 6;
-/// So many lines of a file does Kafka Connect copy, one after so many milliseconds.
+/// Number of lines that Kafka Connect copies, one every `PAUSE_MS`.
 const LINES: &str = "5000";
 const PAUSE_MS: &str = "10";
 
-/// Ended when dropped.
+/// A child process that is terminated on drop.
 struct Ended(Child);
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        // `timeout` ends what it runs, if it is asked to and not killed; it may have ended by itself.
+        // Use SIGTERM, which `timeout` forwards to its child. The process may already have exited.
         let _ = Command::new("kill").arg(self.0.id().to_string()).status();
         let _ = self.0.wait();
     }
 }
 
-/// Debian's kcat: it writes lines, and a group of two reads them.
+/// A kcat producer and a group of two kcat consumers.
 struct KcatAtWork {
     kcat: Kcat,
     stop: Arc<AtomicBool>,
@@ -88,7 +88,7 @@ impl KcatAtWork {
         (0..self.readers.len()).flat_map(|n| whole(of_one(n)).lines().map(|l| l.parse().expect("a number")).collect::<Vec<_>>()).collect()
     }
 
-    /// All that was acknowledged is read by the group, and is there once, in order; from an offset and from a time, too.
+    /// Checks that every acknowledged record was consumed by the group and is stored once and in order, and that seeks by offset and time work.
     fn finish(mut self) {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.writing.take().expect("it is waited for once").join().expect("all was acknowledged");
@@ -122,8 +122,9 @@ impl KcatAtWork {
     }
 }
 
-/// All of them but kafka-python and aiokafka (see `docs/known-issues.md`) at the same time, and Kafka Streams and Connect if `with_all`: three nodes are killed in turn, each
-/// while all others are there.
+/// Runs all clients concurrently while the nodes are killed and restarted one at a time.
+///
+/// kafka-python and aiokafka are excluded (see `docs/known-issues.md`). `with_all` adds Kafka Streams and Connect.
 pub(crate) async fn all_clients(nodes: &mut [Node], servers: &str, client: &Client, with_all: bool) {
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication(3)).await.expect("created");
     let kcat = KcatAtWork::begin(servers);

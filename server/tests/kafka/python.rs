@@ -1,4 +1,4 @@
-//! Clients of Kafka in Python, installed into an environment of their own where that is missing.
+//! Runs Python Kafka clients in a virtual environment that is created on demand.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -8,9 +8,9 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// The clients, each of this version: librdkafka of today among them.
+/// Pinned client versions. confluent-kafka bundles a current librdkafka.
 const CLIENTS: [&str; 3] = ["confluent-kafka==2.16.1", "kafka-python==3.0.12", "aiokafka==0.14.0"];
-/// So long, in seconds, may one program take.
+/// Timeout of one program, in seconds.
 const PATIENCE: &str = "180";
 
 fn environment() -> PathBuf {
@@ -37,17 +37,17 @@ fn install() {
     });
 }
 
-/// Runs a program of `clients/` to its end; what it asserts holds.
+/// Runs a program from `clients/` and asserts that it succeeds.
 pub(crate) fn run(program: &str, args: &[&str]) {
     done(program, command(program, args).output().expect("timeout is there"));
 }
 
-/// The same for one that says something in between: then `meanwhile` is done, and it is told so.
+/// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program resume.
 pub(crate) fn run_with(program: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
     done_with(program, &mut command(program, args), meanwhile);
 }
 
-/// Runs a program, and does `meanwhile` when it says something.
+/// Runs a command and calls `meanwhile` with its first line of output.
 pub(crate) fn done_with(program: &str, command: &mut Command, meanwhile: impl FnOnce(&str)) {
     let mut running = Running::begin(program, command);
     let said = running.says();
@@ -58,17 +58,17 @@ pub(crate) fn done_with(program: &str, command: &mut Command, meanwhile: impl Fn
     running.finish();
 }
 
-/// Begins a program that runs beside others.
+/// Starts a program in the background.
 pub(crate) fn begin(program: &str, args: &[&str]) -> Running {
     Running::begin(program, &mut command(program, args))
 }
 
-/// A program under way. It is ended when dropped.
+/// A running program that is terminated on drop.
 pub(crate) struct Running {
     name: String,
     child: Child,
     said: BufReader<ChildStdout>,
-    /// What it complains of is read meanwhile: it must not wait for that.
+    /// Thread that drains stderr, so that the program never blocks on it.
     complaints: Option<JoinHandle<String>>,
 }
 
@@ -85,20 +85,20 @@ impl Running {
         Self { name: name.to_owned(), child, said, complaints: Some(complaints) }
     }
 
-    /// Its next line; nothing if it ends.
+    /// Returns the next line of output, or an empty string at EOF.
     pub(crate) fn says(&mut self) -> String {
         let mut line = String::new();
         self.said.read_line(&mut line).expect("it says something, or ends");
         line.trim().to_owned()
     }
 
-    /// Tells it that what it waits for is done.
+    /// Signals the waiting program to resume.
     pub(crate) fn tell(&mut self) {
-        // One that has ended says why at its end.
+        // If the program has exited, `finish` reports the reason.
         let _ = self.child.stdin.as_mut().expect("piped").write_all(b"done\n");
     }
 
-    /// Waits until it says just that; if it ends instead, that is what it fails with.
+    /// Asserts that the next line of output is `line`. If the program fails instead, panics with its output.
     pub(crate) fn awaits(&mut self, line: &str) {
         let said = self.says();
         if said != line {
@@ -107,7 +107,7 @@ impl Running {
         }
     }
 
-    /// Waits for its end; what it asserts holds.
+    /// Waits for the program to exit and asserts that it succeeded.
     pub(crate) fn finish(mut self) {
         self.ended();
     }
@@ -124,7 +124,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended by itself, if all is well; else `timeout` ends what it runs, if it is asked to and not killed.
+        // Normally the program has exited. Otherwise send SIGTERM, which `timeout` forwards to its child.
         if self.child.try_wait().is_ok_and(|status| status.is_none()) {
             let _ = Command::new("kill").arg(self.child.id().to_string()).status();
             let _ = self.child.wait();

@@ -1,4 +1,4 @@
-//! Clients that say where they stand read there (KIP-392).
+//! Rack-aware fetching from followers (KIP-392).
 
 use crate::{client, node::Node, python, raw::Raw, whole};
 use kafka_protocol::{
@@ -13,7 +13,7 @@ use millpond_client::{NewTopic, ProducerRecord};
 const VERSION: i16 = 11;
 const PARTITIONS: u32 = 6;
 
-/// What a broker answers a client of a rack: the broker that it names instead, and bytes of records.
+/// Fetches as a client in `rack`. Returns the error code, the preferred read replica and the size of the records.
 fn fetch(server: &str, rack: &'static str, partition: u32) -> (i16, i32, usize) {
     let wanted = FetchPartition::default().with_partition(partition as i32).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(TopicName(StrBytes::from_static_str("near"))).with_partitions(vec![wanted]);
@@ -24,10 +24,9 @@ fn fetch(server: &str, rack: &'static str, partition: u32) -> (i16, i32, usize) 
     (found.error_code, found.preferred_read_replica.0, found.records.as_ref().map_or(0, bytes::Bytes::len))
 }
 
-/// Leaders elsewhere name the replica in the client's rack, and give others their records; it answers, but only who stands there. Once it is gone, leaders
-/// answer, and a client at work reads on.
+/// A leader in another rack redirects a client to the replica in the client's rack and serves other clients itself. That follower serves only its own rack. When it fails, clients fall back to the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_read_in_their_own_rack_and_go_on_when_that_is_gone() {
+async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
     const NOT_LEADER: i16 = 6;
     let mut nodes = vec![Node::standing("a", None)];
     for rack in ["b", "c"] {

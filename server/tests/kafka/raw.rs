@@ -1,4 +1,4 @@
-//! Requests as bytes.
+//! A raw Kafka client.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
@@ -23,12 +23,12 @@ impl Raw {
         Self(socket)
     }
 
-    /// Sends; that the other side has closed is for [`Raw::receive`] to find.
+    /// Sends bytes and ignores errors. [`Raw::receive`] detects a closed connection.
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         let _ = self.0.write_all(bytes);
     }
 
-    /// The next answer: its number, and what follows that. Nothing if the connection has ended.
+    /// Returns the correlation ID and the remaining bytes of the next response, or `None` if the connection is closed.
     pub(crate) fn receive(&mut self) -> Option<(i32, Vec<u8>)> {
         let mut len = [0; 4];
         match self.0.read_exact(&mut len) {
@@ -44,7 +44,7 @@ impl Raw {
 }
 
 impl Raw {
-    /// Sends a request that the crate encodes, and waits for its answer. Nothing if the connection has ended.
+    /// Sends a `kafka_protocol` request and returns its response, or `None` if the connection is closed.
     pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
         const NUMBER: i32 = 4711;
         let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
@@ -55,7 +55,7 @@ impl Raw {
         self.send(&[&(frame.len() as u32).to_be_bytes()[..], &frame].concat());
         let (number, body) = self.receive()?;
         assert_eq!(number, NUMBER);
-        // A header with tagged fields has none of them.
+        // Skip the empty tagged fields of a flexible header.
         let tags = usize::from(<R::Response as HeaderVersion>::header_version(version) > 0);
         let mut body = Bytes::from(body).slice(tags..);
         let answer = R::Response::decode(&mut body, version).expect("an answer of this version");
@@ -76,7 +76,7 @@ pub(crate) fn request(number: i32, key: i16, version: i16, body: &[u8]) -> Vec<u
     [&(frame.len() as u32).to_be_bytes()[..], &frame].concat()
 }
 
-/// ApiVersions, whose header has tagged fields from version 3 on; in a later one than is known, too.
+/// Encodes an ApiVersions request with a flexible header, for version 3 or later (including unknown versions).
 pub(crate) fn api_versions(number: i32, version: i16) -> Vec<u8> {
     request(number, 18, version, &[0, 5, b't', b'e', b's', b't', 2, b'1', 0])
 }

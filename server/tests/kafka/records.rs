@@ -1,4 +1,4 @@
-//! What producers say of their batches is checked as Apache Kafka 4.1 does it: every case below was sent to both.
+//! Batch validation matches Apache Kafka 4.1. Every case below was run against both servers.
 
 use crate::{epochs::At, raw::Raw};
 use bytes::{Bytes, BytesMut};
@@ -26,7 +26,7 @@ pub(crate) fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_millis() as i64
 }
 
-/// Records of these times and keys.
+/// Builds a batch with the given timestamps and keys.
 fn batch(codec: Compression, records: &[(i64, Option<&[u8]>)]) -> BytesMut {
     let mut builder = Builder::new(codec, 200);
     for (timestamp, key) in records {
@@ -122,7 +122,7 @@ pub(crate) fn compacted_topics_refuse_records_without_a_key(server: &str, topic:
     assert_eq!(produce(&mut raw, 9, topic, long).error_code, MESSAGE_TOO_LARGE);
 }
 
-/// As Sarama 1.43 sends it: retention must not take the records for older than they are, and lookups find their times.
+/// Sarama 1.43 sends no max timestamp. Retention and timestamp lookups must use the records' own timestamps.
 pub(crate) fn a_missing_largest_timestamp_is_computed(server: &str, topic: &'static str) {
     let now = now_ms();
     for codec in [Compression::None, Compression::Zstd] {
@@ -131,7 +131,7 @@ pub(crate) fn a_missing_largest_timestamp_is_computed(server: &str, topic: &'sta
         seal(&mut records);
         assert_eq!(produce(&mut Raw::connect(server), 9, topic, records.freeze()).error_code, NONE);
     }
-    // Retention looks every second.
+    // Retention runs every second.
     std::thread::sleep(std::time::Duration::from_millis(2_500));
     let mut at = At::new(server, topic);
     let offset = |found: (i16, i32, i64)| (found.0, found.2);

@@ -1,4 +1,4 @@
-//! Who may do what, on a node that heeds ACLs: without one nothing, for any API that is advertised; with one what it lets, and nothing that another one forbids.
+//! ACL enforcement: every advertised API denies by default, allow rules grant access, and deny rules take precedence.
 
 use crate::{client, ids, node::Node, raw::Raw};
 use bytes::Bytes;
@@ -45,14 +45,14 @@ fn batch() -> Bytes {
     builder.build(None).expect("built").freeze()
 }
 
-/// An ACL for whoever has not said who he is: of a topic (2), a group (3), the cluster (4) or a transactional id (5).
+/// Builds an ACL for the anonymous user on a topic (2), a group (3), the cluster (4) or a transactional ID (5).
 fn acl(resource: i8, name: &str, prefixed: bool, operation: i8, allow: bool) -> ca::AclCreation {
     let acl = ca::AclCreation::default().with_resource_type(resource).with_resource_name(text(name));
     let acl = acl.with_resource_pattern_type(3 + i8::from(prefixed)).with_principal(text("User:ANONYMOUS")).with_host(text("127.0.0.1"));
     acl.with_operation(operation).with_permission_type(2 + i8::from(allow))
 }
 
-/// A node with some topics and ACLs, that heeds them from its second start on.
+/// Starts a node, creates the topics and ACLs, and restarts it with authorization enabled.
 async fn node(topics: &[&str], acls: Vec<ca::AclCreation>) -> Node {
     let mut node = Node::start();
     let admin = client(&node).await.admin();
@@ -67,7 +67,7 @@ async fn node(topics: &[&str], acls: Vec<ca::AclCreation>) -> Node {
     node
 }
 
-/// What an API tells a client that may not do anything: the code of each of its parts. Nothing is told of what is left out.
+/// Calls an API without any permissions and returns the error code of each response element. Resources that are filtered out have none.
 fn told(raw: &mut Raw, key: i16) -> Vec<i16> {
     match key {
         0..=3 | 21 | 23 | 61 | 75 => of_topics(raw, key),
@@ -232,7 +232,7 @@ fn of_transactions(raw: &mut Raw, key: i16) -> Vec<i16> {
 
 fn of_the_cluster(raw: &mut Raw, key: i16) -> Vec<i16> {
     match key {
-        // Whoever connects may ask what is spoken here, show who he is, and learn where the brokers are, as Metadata tells them.
+        // Open to every client: version negotiation, authentication, telemetry, and the broker list that Metadata also returns.
         17 | 18 | 36 | 60 | 71 => Vec::new(),
         19 => {
             let one = ct::CreatableTopic::default().with_name(topic("new")).with_num_partitions(1).with_replication_factor(1);
@@ -309,11 +309,11 @@ fn of_the_cluster(raw: &mut Raw, key: i16) -> Vec<i16> {
     }
 }
 
-/// What is expected of [`told`].
+/// Returns the expected result of [`error_codes`].
 fn refusal(key: i16) -> &'static [i16] {
     match key {
         0..=2 | 19..=21 | 23 | 37 | 61 | 75 => &[TOPIC],
-        // The second one is not made.
+        // The second topic is not auto-created.
         3 => &[TOPIC, TOPIC],
         8..=15 | 42 | 47 | 68 | 69 => &[GROUP],
         22 => &[CLUSTER, TRANSACTIONAL_ID],
@@ -321,14 +321,14 @@ fn refusal(key: i16) -> &'static [i16] {
         27 | 29..=31 | 35 | 45 | 46 | 48..=51 | 74 => &[CLUSTER],
         32 | 33 | 44 => &[TOPIC, CLUSTER],
         43 => &[CLUSTER, CLUSTER],
-        // There is nothing that may be seen, or nothing that is needed.
+        // Either all results are filtered out, or the API needs no permission.
         _ => &[],
     }
 }
 
-/// Every API that is advertised, whatever comes to be one, on a node without any ACL; and our own requests.
+/// Calls every advertised Kafka API, and the native admin API, on a node without ACLs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_an_acl_nothing_may_be_done_by_any_api() {
+async fn every_api_denies_access_without_an_acl() {
     let node = node(&["t"], Vec::new()).await;
     let mut raw = Raw::connect(&node.address());
     let asked = ApiVersionsRequest::default().with_client_software_name(text("tests")).with_client_software_version(text("1"));
@@ -361,9 +361,9 @@ async fn a_topic_is_forbidden_by_its_id_too() {
     ids::one_that_is_forbidden(&node.address(), "seen");
 }
 
-/// What ACLs let is done, by both protocols, and what one of them forbids is not.
+/// Allow and deny rules apply to both protocols.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acls_let_and_forbid() {
+async fn acls_allow_and_deny() {
     let acls = vec![
         acl(2, "in-", true, 4, true),
         acl(2, "in-secret", false, 2, false),
@@ -389,7 +389,7 @@ async fn acls_let_and_forbid() {
     let told = raw.call(12, &asked).expect("an answer");
     let codes: Vec<i16> = told.responses.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect();
     assert_eq!(codes, [TOPIC, 0, TOPIC]);
-    // A transaction may write where its producer may, and all of it or nothing comes into it.
+    // Adding partitions to a transaction needs Write permission and is all-or-nothing.
     let asked = InitProducerIdRequest::default().with_transactional_id(Some(id("tx"))).with_transaction_timeout_ms(60_000);
     let begun = raw.call(4, &asked).expect("an answer");
     assert_eq!(begun.error_code, 0);
@@ -404,7 +404,7 @@ async fn acls_let_and_forbid() {
     const NOT_ATTEMPTED: i16 = 55;
     assert_eq!(add(&["in-one", "out"]), [NOT_ATTEMPTED, TOPIC]);
     assert_eq!(add(&["in-one"]), [0]);
-    // Our own protocol goes by the same ACLs.
+    // The native protocol uses the same ACLs.
     let client = client(&node).await;
     let producer = client.producer().build().await.expect("an id may be had");
     producer.send(ProducerRecord::to("in-one").value(b"another")).await.expect("sent").await.expect("it may be written");
@@ -475,9 +475,9 @@ async fn authorized_operations_are_returned_on_request() {
     assert_eq!(authorized_operations(&mut Raw::connect(&node.address())), [topic, topic, cluster, cluster, group, i32::MIN]);
 }
 
-/// Neither a pattern of KIP-848 nor a name tells a client that a topic exists which it may not see.
+/// Subscriptions by KIP-848 regex or by name do not reveal topics that the client may not describe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hidden_topics_are_not_told_by_subscriptions() {
+async fn subscriptions_do_not_reveal_hidden_topics() {
     let node = node(&["t-seen", "t-hidden"], vec![acl(2, "t-seen", false, 3, true), acl(3, "g", true, 3, true)]).await;
     let mut raw = Raw::connect(&node.address());
     let asked = ConsumerGroupHeartbeatRequest::default().with_group_id(group("g")).with_member_id(text("m"));

@@ -1,4 +1,4 @@
-//! TLS, and clients that show who they are.
+//! TLS and client authentication.
 
 use crate::{java, kcat::Kcat, node::Node, python};
 use std::{
@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An authority for nodes, and the certificate of one.
+/// A node CA and one node certificate.
 pub(crate) struct Certificates(tempfile::TempDir);
 
 impl Certificates {
@@ -29,13 +29,13 @@ impl Certificates {
         self.file("ca.pem").display().to_string()
     }
 
-    /// What a node is started with.
+    /// Returns the TLS arguments of a node.
     fn of_node(&self) -> Vec<String> {
         let [cert, key] = ["127.0.0.1.pem", "127.0.0.1.key.pem"].map(|name| self.file(name).display().to_string());
         ["--tls-cert", &cert, "--tls-key", &key, "--tls-node-ca", &self.authority()].map(String::from).into()
     }
 
-    /// A node that shows them, and what more it is started with.
+    /// Starts a node with these certificates and extra arguments.
     pub(crate) fn serve(&self, seed: Option<&Node>, more: &[&str]) -> Node {
         let mut node = Node::new(seed.map(Node::address), None);
         node.more = self.of_node();
@@ -44,7 +44,7 @@ impl Certificates {
         node
     }
 
-    /// The command, as whoever looks after the cluster runs it.
+    /// Builds a CLI command that authenticates with the node certificate, as an operator would.
     pub(crate) fn command(&self, node: &Node, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
         let identity = format!("{},{}", self.file("127.0.0.1.pem").display(), self.file("127.0.0.1.key.pem").display());
@@ -52,7 +52,7 @@ impl Certificates {
         command
     }
 
-    /// The command, as a user runs it.
+    /// Builds a CLI command that logs in with a password.
     fn as_user(&self, node: &Node, user: &str, password: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
         command.args(args).args(["--server", &node.address(), "--tls-ca", &self.authority(), "--username", user]);
@@ -60,7 +60,7 @@ impl Certificates {
         command
     }
 
-    /// What comes of the command, run by whoever shows this certificate, and trusts this authority.
+    /// Runs a CLI command with the client certificate `name`, trusting the CA `authority`.
     fn shown_by(&self, name: &str, authority: &str, args: &[&str]) -> Output {
         let [cert, key] = [".pem", ".key.pem"].map(|end| self.file(&format!("{name}{end}")).display().to_string());
         let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
@@ -68,7 +68,7 @@ impl Certificates {
         command.output().expect("it was built")
     }
 
-    /// What kcat is to know.
+    /// Returns the TLS arguments for kcat.
     fn for_kcat(&self) -> Vec<String> {
         vec!["-X".into(), "security.protocol=ssl".into(), "-X".into(), format!("ssl.ca.location={}", self.authority())]
     }
@@ -84,14 +84,14 @@ fn refused(done: &Output) -> String {
     String::from_utf8_lossy(&done.stderr).into_owned()
 }
 
-/// A file of settings for clients in Java.
+/// Writes a properties file for Java clients.
 fn settings(dir: &Path, lines: &[String]) -> String {
     let path = dir.join("client.properties");
     fs::write(&path, lines.join("\n")).expect("written");
     path.display().to_string()
 }
 
-/// What a client in Java needs for TLS.
+/// Returns the TLS properties of a Java client.
 fn java_tls(protocol: &str, certificates: &Certificates) -> Vec<String> {
     vec![
         format!("security.protocol={protocol}"),
@@ -100,7 +100,7 @@ fn java_tls(protocol: &str, certificates: &Certificates) -> Vec<String> {
     ]
 }
 
-/// Three nodes that know each other by their certificates, and clients of all sorts; who speaks no TLS, or shows a certificate of somebody else, is let in by nobody.
+/// Runs all clients against three nodes that use mutual TLS. Plaintext connections and certificates of another CA are rejected.
 pub(crate) fn all_clients_speak_tls() {
     let ours = Certificates::new();
     let first = ours.serve(None, &[]);
@@ -130,7 +130,7 @@ pub(crate) fn all_clients_speak_tls() {
     assert!(fs::read_to_string(stranger.log()).expect("its log").contains("cannot join the cluster"));
 }
 
-/// What a client in Java needs for showing that it is this user.
+/// Returns the SASL properties of a Java client for a user.
 fn java_login(certificates: &Certificates, user: &str, password: &str) -> Vec<String> {
     let mut lines = java_tls("SASL_SSL", certificates);
     lines.push("sasl.mechanism=SCRAM-SHA-512".into());
@@ -139,7 +139,7 @@ fn java_login(certificates: &Certificates, user: &str, password: &str) -> Vec<St
     lines
 }
 
-/// Three nodes that know their users: one of them may do everything, another one what she is let do.
+/// Three nodes enforce ACLs: a super user may do everything, and a regular user only what is granted.
 pub(crate) fn users_have_rights() {
     let certificates = Certificates::new();
     let more = ["--authenticate", "--authorize", "--super-user", "root"];
@@ -155,7 +155,7 @@ pub(crate) fn users_have_rights() {
     let [root, alice] =
         [("root", &dir), ("alice", &hers)].map(|(user, dir)| settings(dir.path(), &java_login(&certificates, user, &format!("of {user}"))));
     java::CLIENT.run("Rights", &[&first.address(), &root, &alice]);
-    // Our own clients log in, too. No rule is left.
+    // Native clients log in too. No ACLs remain at this point.
     let topics = |user: &str, dir: &Path| {
         let listed = certificates.as_user(&first, user, &dir.join("password"), &["topic", "list"]).output();
         succeeded(&listed.expect("it was built"))
@@ -166,7 +166,7 @@ pub(crate) fn users_have_rights() {
     assert!(refused(&delete.expect("it was built")).contains("may not do"));
 }
 
-/// Users are made, show who they are by SCRAM, or by PLAIN where nobody reads along, and are refused with another password; nothing is answered before.
+/// Users authenticate with SCRAM, or with PLAIN over TLS. Wrong passwords and unauthenticated requests are rejected.
 pub(crate) fn clients_show_who_they_are() {
     let certificates = Certificates::new();
     let node = certificates.serve(None, &["--authenticate"]);
@@ -184,7 +184,7 @@ pub(crate) fn clients_show_who_they_are() {
         succeeded(&certificates.command(&node, &["topic", "create", &topic]).output().expect("it was built"));
         python::run("secure.py", &[&address, &topic, &ca, mechanism, "alice", "s3cret, with a comma"]);
     }
-    // librdkafka 2.0.2 says what it is refused with.
+    // librdkafka 2.0.2 prints the server's error message.
     let kcat = |mechanism: &str, user: &str, password: &str| {
         let mut command = Command::new("timeout");
         command.args(["30", "kcat", "-b", &address, "-L", "-m", "4", "-X", "security.protocol=sasl_ssl"]);
@@ -203,7 +203,7 @@ pub(crate) fn clients_show_who_they_are() {
         let said = refused(&kcat(mechanism, user, password));
         assert!(said.contains("the name or the password is wrong"), "{mechanism} {user}: {said}");
     }
-    // Nobody is served who has not said who it is, and no password is taken in the clear.
+    // Unauthenticated clients are not served, and passwords are never accepted over plaintext.
     let stranger = Command::new("timeout")
         .args(["30", "kcat", "-b", &address, "-L", "-m", "5", "-X", "security.protocol=ssl"])
         .args(["-X", &format!("ssl.ca.location={ca}")])
@@ -211,7 +211,7 @@ pub(crate) fn clients_show_who_they_are() {
     refused(&stranger.expect("timeout is there"));
     let native = Command::new(env!("CARGO_BIN_EXE_millpond")).args(["topic", "list", "--server", &address, "--tls-ca", &ca]).output();
     assert!(refused(&native.expect("it was built")).contains("has not shown who it is"));
-    // Our own clients are known by their users, too; whoever is refused is told so at once.
+    // Native clients authenticate as the same users, and a failed login is reported immediately.
     let ours =
         |user: &str, password: &Path, args: &[&str]| certificates.as_user(&node, user, password, args).output().expect("it was built");
     assert!(succeeded(&ours("alice", &password, &["topic", "list"])).contains("known"));
@@ -230,11 +230,10 @@ pub(crate) fn clients_show_who_they_are() {
     );
 }
 
-/// The name of a client, with what is to be written in other ways in a distinguished name.
+/// A client name with characters that must be escaped in a distinguished name.
 const NAME: &str = "Mill, \"pond\" #1";
 
-/// Clients whose certificates say who they are may do what their users may, and their names are those that Java reads; who shows none is not let in. A certificate
-/// that is renewed while the node serves is shown from then on.
+/// Client certificates map to users, with the same principal names as in Java. Clients without a certificate are rejected. A renewed server certificate is used without a restart.
 pub(crate) fn certificates_say_who_clients_are() {
     let certificates = Certificates::new();
     let dir = certificates.0.path().display().to_string();
@@ -274,7 +273,7 @@ pub(crate) fn certificates_say_who_clients_are() {
     let shown = [format!("ssl.certificate.location={cert}"), format!("ssl.key.location={key}")];
     assert_eq!(succeeded(&kcat(&["-X", &shown[0], "-X", &shown[1]])), "certified\n");
     refused(&kcat(&[]));
-    // Whoever shows a client's certificate is no node.
+    // A client certificate does not grant node privileges.
     let as_node = certificates.shown_by("hers", &certificates.authority(), &["cluster", "status", "--server", &node.address()]);
     assert!(refused(&as_node).contains("may not do"));
 
@@ -298,7 +297,7 @@ fn renewed_certificates_are_shown(certificates: &Certificates, node: &Node) {
             std::thread::sleep(Duration::from_millis(20));
         }
     };
-    // A certificate without its key is not taken.
+    // A certificate without its matching key is rejected.
     renew("127.0.0.1.pem");
     says("the files of TLS are not as they should be");
     assert!(refused(&list()).contains("invalid peer certificate"));

@@ -1,4 +1,4 @@
-//! Sessions of fetches (KIP-227), as a client of no library has them.
+//! Fetch sessions (KIP-227), tested with raw requests.
 
 use crate::{epochs::At, ids::Topic, raw::Raw};
 use kafka_protocol::{
@@ -28,7 +28,7 @@ impl Reader {
         Self { raw, topic, version, id }
     }
 
-    /// Partitions, and where to read from.
+    /// Sends a fetch in a session. `wanted` holds pairs of partition and offset.
     fn fetch(&mut self, (id, epoch): (i32, i32), wanted: &[(i32, i64)], forgotten: &[i32], wait_ms: i32) -> FetchResponse {
         let by_id = self.version >= 13;
         let name = || if by_id { TopicName::default() } else { TopicName(StrBytes::from_static_str(self.topic)) };
@@ -52,7 +52,7 @@ impl Reader {
     }
 }
 
-/// The partitions of an answer, and whether each has records.
+/// Returns the partitions in a response, and whether each has records.
 fn told(answer: &FetchResponse) -> Vec<(i32, bool)> {
     assert_eq!(answer.error_code, NONE);
     let all = answer.responses.iter().flat_map(|topic| &topic.partitions);
@@ -78,7 +78,7 @@ pub(crate) fn what_has_changed_is_told(server: &str, topic: &'static str) {
         let grown = reader.fetch((id, 2), &[], &[], 10_000);
         assert_eq!(told(&grown), [(0, true)]);
         assert_eq!(told(&reader.fetch((id, 3), &[(0, end + 1)], &[], 10)), [], "it was read");
-        // Who waits in a session is woken by what comes.
+        // New records wake a waiting incremental fetch.
         let waits = std::thread::spawn(move || {
             let woken = reader.fetch((id, 4), &[], &[1], 30_000);
             (reader, told(&woken))

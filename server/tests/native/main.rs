@@ -1,4 +1,4 @@
-//! The client crate against a real server: a process, its disk, and its crashes.
+//! Tests of the client crate against a real server process, including crashes.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
 
 mod node;
@@ -15,7 +15,7 @@ use std::{
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A client that is patient enough for a restart.
+/// Connects a client whose request timeout outlasts a restart.
 async fn client(node: &Node) -> Client {
     Client::builder()
         .bootstrap(&node.address())
@@ -50,7 +50,7 @@ fn number(value: &[u8]) -> u64 {
 async fn next(consumer: &mut Consumer) -> u64 {
     let began = Instant::now();
     let record = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time").expect("not the end").expect("read");
-    // A time-out looks once more before it gives up, and would hide that nobody was woken.
+    // `timeout` polls once more on expiry, which would hide a missed wakeup.
     assert!(began.elapsed() < PATIENCE, "nobody was woken");
     number(record.value().expect("a value"))
 }
@@ -64,7 +64,7 @@ async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_produced_is_read_by_all_ways() {
+async fn produced_records_are_read_by_every_read_api() {
     let node = Node::start();
     let client = client(&node).await;
     topic(&client, "t", 4).await;
@@ -102,7 +102,7 @@ async fn what_is_produced_is_read_by_all_ways() {
         assert!(seen.insert(next(&mut consumer).await));
     }
     assert_eq!(consumer.lag(), Some(0));
-    // At the end: what comes is delivered at once.
+    // A consumer at the log end receives new records immediately.
     let producer = client.producer().build().await.expect("built");
     for n in 20_000..20_100 {
         let record = n.to_string();
@@ -111,7 +111,7 @@ async fn what_is_produced_is_read_by_all_ways() {
     }
 }
 
-/// Killed again and again while records pour in: each is there once, and in order.
+/// Kills the server repeatedly under load. Every record must be stored once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crashes_lose_and_repeat_nothing() {
     let mut node = Node::start();
@@ -148,7 +148,7 @@ async fn crashes_lose_and_repeat_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_share_and_outlive_a_restart() {
+async fn groups_rebalance_and_survive_a_restart() {
     let mut node = Node::start();
     let client = client(&node).await;
     topic(&client, "t", 4).await;
@@ -187,7 +187,7 @@ async fn groups_share_and_outlive_a_restart() {
     node.kill();
     node.serve();
     produce(200, 300).await;
-    // Both were forgotten with the process, and join again: nothing is lost; what was committed does not come again.
+    // The restart drops both members, and they rejoin. No records are lost, and committed ones are not redelivered.
     let mut fresh = BTreeSet::new();
     while fresh.len() < 100 {
         tokio::select! {
@@ -196,7 +196,7 @@ async fn groups_share_and_outlive_a_restart() {
         };
     }
     assert_eq!(fresh, (200..300).collect());
-    // They hear of it with their next heartbeats. Until then they are nobody who could commit, or leave.
+    // The members find out with their next heartbeat. Until then they can neither commit nor leave.
     let until = Instant::now() + PATIENCE;
     while !client.admin().describe_group("g").await.is_ok_and(|group| group.members.len() == 2) {
         assert!(Instant::now() < until, "they did not join again");
@@ -212,7 +212,7 @@ async fn groups_share_and_outlive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topics_offsets_and_quotas_are_looked_after() {
+async fn topics_offsets_and_quotas_are_administered() {
     let mut node = Node::start();
     let client = client(&node).await;
     let admin = client.admin();
@@ -248,7 +248,7 @@ async fn topics_offsets_and_quotas_are_looked_after() {
     assert_eq!(admin.list_quotas().await.expect("listed"), [quota]);
     let (began, value) = (Instant::now(), "z".repeat(10_000));
     for _ in 0..6 {
-        // What goes over the quota is answered, with how long to be silent: it is the next that waits.
+        // A request over the quota is served with a throttle time, which delays the next request.
         for _ in 0..10 {
             producer.send(ProducerRecord::to("t").partition(0).value(&value)).await.expect("handed over");
         }
@@ -262,7 +262,7 @@ async fn topics_offsets_and_quotas_are_looked_after() {
     assert_eq!(admin.delete_topic("t", false).await.expect_err("gone").code(), Some(Code::UnknownTopic));
 }
 
-/// More than the tails hold, from segments after a restart, and while records pour in.
+/// Replays more data than the tails hold from segments, after a restart and during concurrent writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_replayed_from_disk() {
     let mut node = Node::start();

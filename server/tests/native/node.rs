@@ -13,20 +13,20 @@ use std::{
 };
 
 const CORES: u16 = 2;
-/// How long a start may take.
+/// Startup timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Killed, and its data removed, when dropped.
+/// A server process. Dropping it kills the process and removes its data.
 pub(crate) struct Node {
     pub(crate) child: Option<Child>,
     data: tempfile::TempDir,
-    /// Where it listens.
+    /// Listen address.
     pub(crate) ip: &'static str,
     port: u16,
     join: Option<String>,
     rack: String,
     replace: Option<u64>,
-    /// More arguments of `serve`.
+    /// Extra arguments for `serve`.
     pub(crate) more: Vec<String>,
 }
 
@@ -37,9 +37,9 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// Starts one and waits until it serves.
+    /// Starts a node and waits until it serves.
     pub(crate) fn start() -> Self {
-        // On a real disk: memory file systems know no O_DIRECT.
+        // The data is on a real disk: in-memory file systems do not support O_DIRECT.
         Self::of(None)
     }
 
@@ -47,7 +47,7 @@ impl Node {
         Self::standing("", join)
     }
 
-    /// The same in a rack, if that is not empty.
+    /// Starts a node in `rack` (none if empty) and waits until it serves.
     pub(crate) fn standing(rack: &str, join: Option<String>) -> Self {
         let mut node = Self::new(join, None);
         node.rack = rack.into();
@@ -55,7 +55,7 @@ impl Node {
         node
     }
 
-    /// One that was not started yet.
+    /// Creates a node without starting it.
     pub(crate) fn new(join: Option<String>, replace: Option<u64>) -> Self {
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
         Self { child: None, data, ip: "127.0.0.1", port: free_ports(CORES + 1), join, rack: String::new(), replace, more: Vec::new() }
@@ -65,12 +65,12 @@ impl Node {
         format!("{}:{}", self.ip, self.port)
     }
 
-    /// Where its data is.
+    /// Returns the data directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.data.path().join("data")
     }
 
-    /// Ends it as a crash of the process would.
+    /// Kills the process to simulate a crash.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("it is ours");
@@ -78,7 +78,7 @@ impl Node {
         }
     }
 
-    /// Starts it again where it was, and waits until it serves.
+    /// Starts the process with the same data directory and ports, and waits until it serves.
     pub(crate) fn serve(&mut self) {
         let said = self.launch();
         let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "nothing in time".into());
@@ -86,7 +86,7 @@ impl Node {
         assert!(line.contains("listen"), "it did not start, and said: {line}\n{log}");
     }
 
-    /// Starts it again where it was. What it says once it serves comes later.
+    /// Starts the process without waiting. The returned channel receives its ready line.
     pub(crate) fn launch(&mut self) -> mpsc::Receiver<String> {
         let log = std::fs::File::options().create(true).append(true).open(self.log()).expect("a log file");
         let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
@@ -107,7 +107,7 @@ impl Node {
         let (say, said) = mpsc::channel();
         std::thread::spawn(move || {
             let mut line = String::new();
-            // A line that cannot be read is one that does not say that it listens.
+            // After a read error the ready line is missing, which callers treat as a failed start.
             let _ = BufReader::new(stdout).read_line(&mut line);
             let _ = say.send(line);
         });

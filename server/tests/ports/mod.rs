@@ -1,15 +1,15 @@
-//! Ports for servers that are started again and again where they were.
+//! Port allocation for servers that restart on the same ports.
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
     net::TcpListener,
 };
 
-/// Below the ports that systems give to connections that go out (Linux 32,768 on; RFC 6335 has 49,152): one of those would take a port between two starts of a server.
+/// Start of a range below the ephemeral ports (from 32,768 on Linux, 49,152 in RFC 6335), so that no outgoing connection takes a port during a restart.
 const FIRST: u16 = 10_000;
 const LAST: u16 = 32_000;
 
-/// The first of so many ports in a row that are free now. Others who ask at the same time get other ones, most likely.
+/// Returns the first of `count` consecutive free ports. The choice is random, so concurrent callers rarely collide.
 pub(crate) fn free_ports(count: u16) -> u16 {
     for _ in 0..1_000 {
         let chance = RandomState::new().build_hasher().finish();

@@ -1,4 +1,4 @@
-//! Asking a node by the native protocol, over a connection that is kept or one for this alone.
+//! Native protocol requests over a persistent or one-off connection.
 
 use bytes::{Bytes, BytesMut};
 use millpond::node::remote::{greet, hello, next};
@@ -10,23 +10,23 @@ use millpond_wire::{
 use prost::Message;
 use std::{net::SocketAddr, time::Duration};
 
-/// A node that cannot be reached in this time is left alone.
+/// Timeout for connecting, including the handshake.
 const REACH_MAX: Duration = Duration::from_secs(1);
-/// An answer that takes longer is not waited for.
+/// Timeout for a response.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 
-/// Why there is no answer.
+/// Reason why a request failed.
 #[derive(Debug)]
 pub(crate) enum Trouble {
     /// Nothing was sent.
     Unsent,
-    /// It was sent, and nobody knows what came of it.
+    /// The request was sent, but its outcome is unknown.
     Unknown,
     Refused(Failure),
 }
 
 impl Trouble {
-    /// Who answers instead, where whoever refuses says that.
+    /// Returns the redirect address of a `NotOwner` error, if it has one.
     pub(crate) fn elsewhere(&self) -> Option<SocketAddr> {
         let Self::Refused(failure) = self else { return None };
         let named = failure.code() == Code::NotOwner && failure.port != 0;
@@ -37,7 +37,7 @@ impl Trouble {
 type Read = <<SimRt as Rt>::Conn as Conn>::Read;
 type Write = <<SimRt as Rt>::Conn as Conn>::Write;
 
-/// A connection to a node, greeted, with nothing under way.
+/// An idle connection that has completed its handshake.
 pub(crate) struct Open {
     read: Read,
     write: Write,
@@ -55,7 +55,9 @@ impl Open {
         reached.await.ok().flatten().ok_or(Trouble::Unsent)
     }
 
-    /// Asks once; the answer, and the bytes that follow it. A connection whose answer does not come is of no use any more: what was asked may still arrive.
+    /// Sends one request and returns the response and its payload.
+    ///
+    /// After a timeout the connection must be discarded, because the request may still arrive.
     pub(crate) async fn ask<M: Message + Default>(
         &mut self,
         rt: &SimRt,
@@ -78,7 +80,7 @@ impl Open {
     }
 }
 
-/// Asks over a connection for this alone.
+/// Sends one request on a new connection.
 pub(crate) async fn ask<M: Message + Default>(
     rt: &SimRt,
     at: SocketAddr,

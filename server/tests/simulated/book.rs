@@ -1,4 +1,4 @@
-//! What clients were told.
+//! History of the results that clients observed.
 
 use std::{
     cell::{Cell, RefCell},
@@ -6,32 +6,32 @@ use std::{
     net::SocketAddr,
 };
 
-/// What records go to.
+/// Topic that the clients produce to.
 pub(crate) const TOPIC: &str = "records";
 
-/// A consumer group's position, as one client moves it and others read it.
+/// A committed offset, modelled as a monotonic register.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Register {
-    /// The last one that was sent.
+    /// Highest offset sent in a commit.
     pub(crate) sent: u64,
-    /// The last one that was acknowledged.
+    /// Highest offset whose commit was acknowledged.
     pub(crate) acked: u64,
-    /// The furthest that anybody has read.
+    /// Highest offset that any client has read.
     pub(crate) read: u64,
 }
 
 impl Register {
-    /// Somebody is about to move it on so far.
+    /// Records that a commit is about to be sent.
     pub(crate) fn sends(&mut self, position: u64) {
         self.sent = self.sent.max(position);
     }
 
-    /// Somebody was told that it has come so far.
+    /// Records an acknowledged commit.
     pub(crate) fn keeps(&mut self, position: u64) {
         self.acked = self.acked.max(position);
     }
 
-    /// Somebody has read it who began when it was as `before`.
+    /// Checks and records a read that started when the register was in state `before`.
     pub(crate) fn reads(&mut self, found: u64, before: Self, whose: &str) {
         let least = before.acked.max(before.read);
         assert!(found >= least, "{whose}: a position of {found} is read, {least} was acknowledged or read before");
@@ -44,29 +44,29 @@ pub(crate) struct Book {
     pub(crate) servers: Vec<SocketAddr>,
     /// Partition, offset, value.
     pub(crate) acked: RefCell<Vec<(u32, u64, u64)>>,
-    /// The end of a partition, as far as acks tell.
+    /// End offset of each partition, according to acknowledgements.
     pub(crate) ends: RefCell<Vec<u64>>,
     /// Values that a node has refused to write.
     pub(crate) refused: RefCell<BTreeSet<u64>>,
-    /// What anybody has read at an offset of a partition.
+    /// Value read at each partition and offset.
     pub(crate) seen: RefCell<BTreeMap<(u32, u64), u64>>,
     pub(crate) registers: RefCell<Vec<Register>>,
-    /// The positions of [`SHARED`], by partition.
+    /// Committed offsets of [`SHARED`], by partition.
     pub(crate) shared: RefCell<Vec<Register>>,
-    /// Topics that were made, with their ids, and those whose end was acknowledged.
+    /// Created topics with their IDs. `deleted` holds those whose deletion was acknowledged.
     pub(crate) made: RefCell<BTreeMap<String, u64>>,
     pub(crate) gone: RefCell<BTreeSet<String>>,
-    /// Nobody begins anything more.
+    /// Whether clients must stop starting new operations.
     pub(crate) quiet: Cell<bool>,
-    /// Clients that are in the middle of something.
+    /// Number of clients with an operation in flight.
     pub(crate) busy: Cell<u64>,
     pub(crate) marks: RefCell<BTreeMap<&'static str, u64>>,
     values: Cell<u64>,
 }
 
-/// Consumer groups without members.
+/// Number of consumer groups without members.
 pub(crate) const GROUPS: usize = 2;
-/// The one with members.
+/// Name of the consumer group with members.
 pub(crate) const SHARED: &str = "shared";
 
 impl Book {
@@ -92,7 +92,7 @@ impl Book {
         *self.marks.borrow_mut().entry(mark).or_default() += 1;
     }
 
-    /// A value that nobody else writes.
+    /// Returns a unique value.
     pub(crate) fn value(&self) -> u64 {
         self.values.set(self.values.get() + 1);
         self.values.get()
@@ -105,7 +105,7 @@ impl Book {
         *end = (offset + 1).max(*end);
     }
 
-    /// Somebody has read this; whatever was read there before was the same.
+    /// Records a read and asserts that it matches earlier reads of the same offset.
     pub(crate) fn see(&self, partition: u32, offset: u64, value: u64) {
         self.mark("records seen");
         let first = *self.seen.borrow_mut().entry((partition, offset)).or_insert(value);

@@ -1,4 +1,4 @@
-//! What must hold in the end.
+//! Invariants checked at the end of a run.
 
 use crate::{
     ask::ask,
@@ -11,7 +11,7 @@ use millpond_wire::messages::{Kind, Metadata, MetadataReply};
 use std::{collections::BTreeMap, net::SocketAddr, rc::Rc, time::Duration};
 
 impl Nodes {
-    /// All is well again: until everybody has got something done that was begun after it, and nothing is under way.
+    /// Removes all faults, waits until every client makes new progress, and drains in-flight operations.
     pub(crate) fn heal(&self) {
         self.sim.set_faults(FaultPlan::none());
         self.mend();
@@ -75,17 +75,17 @@ impl Nodes {
         }
     }
 
-    /// Where the nodes are that have a replica of a partition.
+    /// Returns the addresses of a partition's replicas.
     fn replicas(&self, partition: u32) -> Vec<SocketAddr> {
         let reply = self.metadata(self.book.servers[0], |reply| reply.topics.iter().any(|topic| topic.name == TOPIC));
         let topic = reply.topics.iter().find(|topic| topic.name == TOPIC).unwrap();
         let replicas = &topic.partitions.iter().find(|info| info.partition == partition).unwrap().replicas;
-        // Nodes have their numbers in the order in which they came in.
+        // Node IDs are assigned in join order.
         let at = |node: u64| reply.endpoints.iter().find(|endpoint| endpoint.node_id == node).unwrap().host.parse().unwrap();
         replicas.iter().map(|replica| SocketAddr::new(at(replica.node_id), PORT)).collect()
     }
 
-    /// All that a node tells of a partition, once it knows of all that anybody was told.
+    /// Reads a whole partition from one replica, waiting until it has all acknowledged records.
     fn copy(&self, at: SocketAddr, partition: u32) -> Vec<(u64, u64)> {
         let (book, least) = (Rc::clone(&self.book), self.book.ends.borrow()[partition as usize]);
         let read = self.sim.block_on(CLIENTS, move |rt| async move {
@@ -93,7 +93,7 @@ impl Nodes {
             let (mut all, mut next, mut end, mut why) = (Vec::new(), 0, None::<u64>, None);
             while end.is_none_or(|end| next < end.max(least)) {
                 assert!(rt.mono() < until, "{at} does not tell partition {partition}: offset {next} of {end:?}, {least} at least, {why:?}");
-                // Each time at this node, and not where it sends others.
+                // Use a new client each time, so that redirects are not followed.
                 match Client::of(&rt, &book, at).fetch(partition, next, None).await {
                     Ok((some, known)) => {
                         let some = some.into_iter().filter(|(offset, ..)| *offset >= next).map(|(offset, _, value)| (offset, value));
@@ -113,7 +113,7 @@ impl Nodes {
         read.unwrap()
     }
 
-    /// Whoever reads a position now reads the last one that was acknowledged.
+    /// Checks that reads return the last acknowledged offset commit.
     fn check_positions(&self) {
         for group in 0..GROUPS {
             self.until_told(&format!("the position of group {group}"), async move |client: &Client| client.position(group).await);
@@ -126,7 +126,7 @@ impl Nodes {
         }
     }
 
-    /// Has a client ask until there is an answer.
+    /// Retries a request until it succeeds, up to 100 times.
     fn until_told(&self, what: &str, asks: impl AsyncFn(&Client) -> bool + 'static) {
         let (book, at) = (Rc::clone(&self.book), self.book.servers[0]);
         let told = self.sim.block_on(CLIENTS, move |rt| async move {
@@ -141,7 +141,7 @@ impl Nodes {
         assert!(told.unwrap(), "nobody tells {what}");
     }
 
-    /// The topics that a node knows are those that were made and not taken away, with their ids, once it knows what its cluster does.
+    /// Checks that a node eventually lists exactly the topics that were created and not deleted, with their IDs.
     fn check_topics(&self, at: SocketAddr) {
         let mut wanted = self.book.made.borrow().clone();
         wanted.retain(|name, _| !self.book.gone.borrow().contains(name));
@@ -151,7 +151,7 @@ impl Nodes {
         });
     }
 
-    /// What a node says of all topics, once that is as it must be.
+    /// Polls a node's metadata until it satisfies `enough`.
     fn metadata(&self, at: SocketAddr, enough: impl Fn(&MetadataReply) -> bool + 'static) -> MetadataReply {
         let asked = self.sim.block_on(CLIENTS, move |rt| async move {
             let until = rt.mono() + WHOLE_WITHIN.as_nanos() as u64;

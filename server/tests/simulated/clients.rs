@@ -1,4 +1,4 @@
-//! Those who ask nodes for something, all through the run: each asks any node, goes where it is sent, and tries again as a client would.
+//! Client workloads that run throughout a simulation. Each contacts a random node, follows redirects and retries like a real client.
 
 use crate::{
     ask::{Open, Trouble},
@@ -21,19 +21,19 @@ use std::{
     time::Duration,
 };
 
-/// What a node may say to whoever is to try again.
+/// Retriable error codes.
 const AGAIN: [Code; 4] = [Code::NotOwner, Code::Unavailable, Code::MaybeDone, Code::Overloaded];
 
-/// One client: where it asks next.
+/// A simulated client with its current target node.
 pub(crate) struct Client {
     pub(crate) rt: SimRt,
     pub(crate) book: Rc<Book>,
     at: Cell<Option<SocketAddr>>,
-    /// The connection that it has used last, and where to.
+    /// Most recently used connection and its address.
     kept: RefCell<Option<(SocketAddr, Open)>>,
 }
 
-/// Starts all of them.
+/// Spawns all client workloads.
 pub(crate) fn start(rt: &SimRt, book: &Rc<Book>, partitions: u32) {
     let client = || Client { at: Cell::new(None), ..Client::of(rt, book, book.servers[0]) };
     for partition in 0..partitions {
@@ -68,7 +68,7 @@ impl Client {
         }
     }
 
-    /// Counts as busy until what it does is done.
+    /// Runs `work`, counting it as an in-flight operation.
     async fn busy<T>(&self, work: impl Future<Output = T>) -> T {
         self.book.busy.set(self.book.busy.get() + 1);
         let done = work.await;
@@ -76,7 +76,7 @@ impl Client {
         done
     }
 
-    /// Asks once, the node that it was sent to last, or any.
+    /// Sends one request to the current target, or to a random node if there is none.
     pub(crate) async fn ask<M: Message + Default>(
         &self,
         kind: Kind,
@@ -107,7 +107,7 @@ impl Client {
         asked
     }
 
-    /// Goes elsewhere next.
+    /// Follows the error's redirect, or clears the target if it has none.
     fn learn(&self, trouble: &Trouble) {
         self.at.set(trouble.elsewhere());
         if self.at.get().is_some() {
@@ -115,14 +115,14 @@ impl Client {
         }
     }
 
-    /// A failure within an answer, as that of a whole one.
+    /// Handles a per-partition failure like a failure of the whole request.
     pub(crate) fn refuse(&self, failure: Failure) -> Trouble {
         let trouble = Trouble::Refused(failure);
         self.learn(&trouble);
         trouble
     }
 
-    /// Waits before the next try; nothing else but what is to be tried again may be said.
+    /// Asserts that the error is retriable, then waits before the next attempt.
     pub(crate) async fn again(&self, trouble: Trouble) {
         if let Trouble::Refused(failure) = &trouble {
             assert!(AGAIN.contains(&failure.code()), "{failure:?}");
@@ -142,7 +142,7 @@ impl Client {
         }
     }
 
-    /// Sends one record after the other, each once.
+    /// Produces records sequentially, without retries.
     async fn send(&self, partition: u32) {
         loop {
             self.pause(120).await;
@@ -166,7 +166,7 @@ impl Client {
         }
     }
 
-    /// Sends each record, with its number, until somebody says that it is there.
+    /// Produces records with sequence numbers, retrying each until it is acknowledged.
     async fn send_until_there(&self, partition: u32) {
         let given = loop {
             match self.ask::<InitProducerReply>(Kind::InitProducer, &InitProducer {}, &[]).await {
@@ -195,13 +195,13 @@ impl Client {
         }
     }
 
-    /// Reads what any replica has, and asks the leader where the partition ends.
+    /// Reads from random replicas and requests the end offset from the leader.
     async fn read(&self, partition: u32) {
         let mut last = None;
         loop {
             self.pause(300).await;
             let known = self.book.ends.borrow()[partition as usize];
-            // Often where it has read up to, which not every node knows of.
+            // Half of the time, resume after the last record read, which some replicas may not have yet.
             let again = self.rt.rand().is_multiple_of(2);
             let (from, epoch) = match last.filter(|_| again) {
                 Some((offset, epoch)) => (offset + 1, Some(epoch)),
@@ -216,7 +216,7 @@ impl Client {
                         last = Some((offset, epoch));
                     }
                 }
-                // It has read nothing that was not committed: nobody has another record there, and none are gone.
+                // The reader has seen only committed records, so divergence and out-of-range errors are impossible.
                 Err(trouble) => self.again(trouble).await,
             }
             let look_up = ListOffset { topic: TOPIC.into(), partition, time_ms: -1, ..ListOffset::default() };
@@ -234,7 +234,7 @@ impl Client {
         }
     }
 
-    /// Some records of any replica from an offset on, each with its offset and epoch, and the end that it knows. `last_epoch` is that of the record before.
+    /// Fetches from any replica. Returns the offset, epoch and value of each record, and the replica's end offset. `last_epoch` is the epoch of the preceding record.
     pub(crate) async fn fetch(&self, partition: u32, offset: u64, last_epoch: Option<i32>) -> Result<(Vec<(u64, i32, u64)>, u64), Trouble> {
         let part = FetchPartition { topic: TOPIC.into(), partition, offset, bytes_max: 64 << 10, leader_epoch: None, last_epoch };
         let request = Fetch { partitions: vec![part], bytes_min: 1, bytes_max: 64 << 10, any_replica: true, ..Fetch::default() };
@@ -247,17 +247,17 @@ impl Client {
         }
     }
 
-    /// The same of one node.
+    /// Creates a client that first contacts the node `at`.
     pub(crate) fn of(rt: &SimRt, book: &Rc<Book>, at: SocketAddr) -> Self {
         Self { rt: rt.clone(), book: Rc::clone(book), at: Cell::new(Some(at)), kept: RefCell::new(None) }
     }
 
-    /// Whom it asks next, if that is one alone.
+    /// Returns the current target node, if any.
     pub(crate) fn knows(&self) -> Option<SocketAddr> {
         self.at.get()
     }
 
-    /// Moves a group's position on, each time until somebody says that it is kept.
+    /// Commits increasing offsets for a group, retrying each until it is acknowledged.
     async fn commit(&self, group: usize) {
         let committer = self.rt.rand() | 1;
         for number in 1.. {
@@ -288,11 +288,11 @@ impl Client {
         }
     }
 
-    /// Reads a group's position now and then.
+    /// Periodically reads a group's committed offset.
     async fn look_up(&self, group: usize) {
         loop {
             self.pause(300).await;
-            // From time to time not whom it knows.
+            // Occasionally switch to a random node.
             if self.rt.rand().is_multiple_of(4) {
                 self.at.set(None);
             }
@@ -300,7 +300,7 @@ impl Client {
         }
     }
 
-    /// Reads the position of a group without members once: whether there was an answer.
+    /// Reads and checks the committed offset of a group without members. Returns whether the request succeeded.
     pub(crate) async fn position(&self, group: usize) -> bool {
         let before = self.book.registers.borrow()[group];
         let Some(found) = self.asked_position(&format!("group-{group}"), 0).await else { return false };
@@ -308,7 +308,7 @@ impl Client {
         true
     }
 
-    /// The position of the group with members in a partition, if there was an answer.
+    /// Reads and checks the shared group's committed offset in a partition. Returns `None` if the request failed.
     pub(crate) async fn shared_position(&self, partition: u32) -> Option<u64> {
         let before = self.book.shared.borrow()[partition as usize];
         let found = self.asked_position(SHARED, partition).await?;
@@ -331,7 +331,7 @@ impl Client {
         }
     }
 
-    /// Makes topics, and takes some away again.
+    /// Creates topics and deletes some of them.
     async fn make_topics(&self) {
         for number in 0.. {
             self.pause(3_000).await;
@@ -346,7 +346,7 @@ impl Client {
     async fn make_topic(&self, name: &str) {
         let attempt = self.rt.rand() | 1;
         let id = loop {
-            // As our client does: a request that is late on its way must not bring back what was taken away meanwhile.
+            // Send the catalog epoch as the real client does, so that a delayed request cannot recreate a deleted topic.
             let as_of = match self.ask::<MetadataReply>(Kind::Metadata, &Metadata::default(), &[]).await {
                 Ok((reply, _)) => reply.epoch,
                 Err(trouble) => {

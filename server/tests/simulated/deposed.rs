@@ -1,5 +1,6 @@
-//! A leader that was stuck while the others chose another one, and is asked before it has heard of that. What it knows is old: it may send whoever asks elsewhere,
-//! or have it ask again, but refuse nothing for good, nor say that all is done already.
+//! Requests to a paused leader that does not yet know it was deposed.
+//!
+//! Its state is stale, so it may return a redirect or a retriable error. It must not return a final error or report that there is nothing to do.
 
 use crate::{
     ask::{Trouble, ask},
@@ -17,7 +18,7 @@ use millpond_wire::messages::{
 };
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
-/// For how long it is stuck: long enough for the others to choose another leader, and to take what they are asked for.
+/// Duration of the pause: long enough for the other nodes to elect a leader and serve requests.
 const STUCK: Duration = Duration::from_secs(60);
 
 impl Nodes {
@@ -26,7 +27,7 @@ impl Nodes {
         self.sim.block_on(CLIENTS, move |rt| async move { asks(Client::of(&rt, &book, at)).await }).unwrap()
     }
 
-    /// Has a node stuck, and cut off from the others, while these do something; and then ask it.
+    /// Pauses and isolates a node, runs `meanwhile` against the others, and runs `then` as soon as the node resumes.
     fn depose<T: 'static, F: Future<Output = ()> + 'static, A: Future<Output = T> + 'static>(
         &self,
         at: SocketAddr,
@@ -65,7 +66,7 @@ fn producer(base_sequence: i32) -> Producer {
     Producer { id: 1, epoch: 0, base_sequence }
 }
 
-/// Appends a batch; where.
+/// Appends a batch and returns the address of the node that accepted it.
 async fn produce(client: &Client, sequence: i32) -> SocketAddr {
     let batch = batch(sequence as u64, Some(producer(sequence)));
     while let Err(trouble) = client.produce(0, &batch).await {
@@ -74,10 +75,10 @@ async fn produce(client: &Client, sequence: i32) -> SocketAddr {
     client.knows().unwrap()
 }
 
-/// A cluster after the other, whose old leaders are asked: they are sure of nothing.
+/// Runs a scenario with several seeds and asserts that the deposed leaders return only retriable errors.
 fn for_seeds(ask_old_leader: impl Fn(Nodes) -> Vec<Failure>) {
     let said: Vec<Failure> = (0..4).map(cluster).flat_map(ask_old_leader).collect();
-    // Either the others do not answer whether it leads, or it has missed them by then.
+    // Either its leadership check times out, or it has already stepped down.
     let is_uncertain = |failure: &Failure| [Code::Unavailable, Code::NotOwner].contains(&failure.code());
     assert!(said.iter().all(is_uncertain), "{said:?}");
     let believed = said.iter().any(|failure| failure.code() == Code::Unavailable);
@@ -92,7 +93,7 @@ fn refused<T: std::fmt::Debug>(asked: Result<T, Trouble>) -> Failure {
 }
 
 #[test]
-fn a_batch_that_follows_those_of_another_leader() {
+fn deposed_leader_does_not_report_a_sequence_gap() {
     for_seeds(|nodes| {
         let leader = nodes.ask_all(|client| async move { produce(&client, 0).await });
         let meanwhile = |client: Client| async move {
@@ -110,7 +111,7 @@ fn a_batch_that_follows_those_of_another_leader() {
     });
 }
 
-/// What a node says to a reader that has read up to an offset, and at its end in an epoch that began long after.
+/// Fetches from `offset` with a last fetched epoch far newer than any the node knows.
 async fn fetch(rt: &SimRt, at: SocketAddr, offset: u64, any_replica: bool) -> FetchedPartition {
     let part = FetchPartition { offset, last_epoch: Some(1_000), bytes_max: 1_000, topic: TOPIC.into(), ..FetchPartition::default() };
     let request = Fetch { partitions: vec![part], bytes_max: 1_000, any_replica, ..Fetch::default() };
@@ -119,7 +120,7 @@ async fn fetch(rt: &SimRt, at: SocketAddr, offset: u64, any_replica: bool) -> Fe
 }
 
 #[test]
-fn readers_that_have_read_more_at_another_leader() {
+fn deposed_leader_does_not_report_divergence() {
     for_seeds(|nodes| {
         let leader = nodes.ask_all(|client| async move { produce(&client, 0).await });
         let meanwhile = |client: Client| async move {
@@ -131,9 +132,9 @@ fn readers_that_have_read_more_at_another_leader() {
     });
 }
 
-/// Nor does a follower that is behind take what it does not have for another record.
+/// A lagging follower must not mistake missing records for divergence.
 #[test]
-fn readers_that_have_read_more_than_a_follower_has() {
+fn lagging_follower_does_not_report_divergence() {
     for nodes in (0..4).map(cluster) {
         let leader = nodes.ask_all(|client| async move { produce(&client, 0).await });
         let follower = *nodes.book.servers.iter().find(|at| **at != leader).unwrap();
@@ -149,7 +150,7 @@ fn beat() -> GroupHeartbeat {
     GroupHeartbeat { group: "group".into(), member_id: "member".into(), topics: vec![TOPIC.into()], ..GroupHeartbeat::default() }
 }
 
-/// A member joins; where.
+/// Joins the group and returns the coordinator's address.
 async fn join(client: &Client) -> SocketAddr {
     while let Err(trouble) = client.ask::<GroupHeartbeatReply>(Kind::GroupHeartbeat, &beat(), &[]).await {
         client.again(trouble).await;
@@ -158,14 +159,14 @@ async fn join(client: &Client) -> SocketAddr {
 }
 
 #[test]
-fn members_and_groups_that_another_coordinator_has() {
+fn deposed_coordinator_returns_only_retriable_errors() {
     for_seeds(|nodes| {
         let coordinator = nodes.ask_all(|client| async move { join(&client).await });
         let meanwhile = |client: Client| async move {
             join(&client).await;
         };
         let said = nodes.depose(coordinator, meanwhile, move |rt| async move {
-            // At once: it gives up soon.
+            // Send both concurrently, because the node steps down soon.
             let late = GroupHeartbeat { member_epoch: 40, ..beat() };
             let beaten = ask::<GroupHeartbeatReply>(&rt, coordinator, Kind::GroupHeartbeat, &late, &[]);
             let other = DescribeGroup { group: "group".into() };
@@ -177,7 +178,7 @@ fn members_and_groups_that_another_coordinator_has() {
 }
 
 #[test]
-fn topics_that_another_leader_has_made() {
+fn deposed_catalog_leader_does_not_report_a_topic_as_missing() {
     for_seeds(|nodes| {
         let leader = nodes.ask_all(|client| async move {
             let (health, _) = client.ask::<DescribeClusterReply>(Kind::DescribeCluster, &DescribeCluster {}, &[]).await.unwrap();
@@ -191,7 +192,7 @@ fn topics_that_another_leader_has_made() {
                 client.again(trouble).await;
             }
         };
-        // It must not say that there is no such topic, nor, as whoever asks would have it then, that all is done.
+        // The node must not report an unknown topic, or success because of `if_exists`.
         let delete = DeleteTopic { name: "late".into(), if_exists: true, ..DeleteTopic::default() };
         let deleted =
             nodes.depose(leader, meanwhile, move |rt| async move { ask::<Done>(&rt, leader, Kind::DeleteTopic, &delete, &[]).await });

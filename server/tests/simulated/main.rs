@@ -1,20 +1,26 @@
-//! Whole nodes in the simulator: what `millpond serve` runs on each core, from the first look at its disk to its doors, and clients that speak to those.
+//! Simulation of complete nodes, from recovery to listeners, with clients that connect to them.
 //!
-//! `millpond-raft`'s clusters in the simulator look at logs and replicas from within, under disks that lie as well; here nothing is looked at but what clients
-//! are told. What must hold, whatever happens to nodes and links:
+//! The simulation tests of `millpond-raft` inspect logs and replicas directly and also inject disk faults. These tests check only what clients observe. Under any node and network faults:
 //!
-//! - a record that was acknowledged is there, once, at its offset; one that was refused never is; what two readers see at an offset is the same;
-//! - who asks for the end of a partition is told of all that was acknowledged before;
-//! - a consumer group's position is a register: who reads it sees the last commit that was acknowledged before, or a later one, and what anybody has seen is not
-//!   taken back; so it is where members of a group share its partitions;
-//! - a topic whose creation, or deletion, was acknowledged is there, with its id, or is not, on all nodes;
-//! - once all is healed, all of that goes on.
+//! - An acknowledged record is stored once, at its offset. A rejected record is never stored. All readers see the same record at an offset.
+//! - An end offset covers all records acknowledged before it was requested.
+//! - A committed offset is a linearizable register: a read returns the last acknowledged commit or a later one, and never goes back. This also holds when members share the partitions.
+//! - An acknowledged topic creation (with its ID) or deletion is visible on all nodes.
+//! - All clients make progress after the faults are healed.
 //!
-//! One seed: `SEED=123 cargo test -p millpond --test simulated -- --nocapture`; many: `SEEDS=500`, from `FIRST` on (0), on `JOBS` threads.
+//! Run one seed with `SEED=123 cargo test -p millpond --test simulated -- --nocapture`. `SEEDS=500` runs many, starting at `FIRST` (default 0), on `JOBS` threads.
 //!
-//! In reading order: [`schedule`] what is done and when · [`nodes`] the nodes and what a step does to them · [`ask`] asking a node · [`clients`] who asks
-//! what · [`members`] those who share a group · [`book`] what they were told · [`check`] what must hold in the end; and [`deposed`], a leader that does not know
-//! that another one leads; and [`operators`], a disk that is lost, and a clock that is days ahead.
+//! Modules in reading order:
+//!
+//! - [`schedule`]: the fault schedule
+//! - [`nodes`]: the nodes and fault injection
+//! - [`rpc`]: requests to a node
+//! - [`clients`]: client workloads
+//! - [`members`]: consumer group members
+//! - [`history`]: results observed by clients
+//! - [`check`]: final invariants
+//! - [`deposed`]: stale leaders
+//! - [`operators`]: lost disks and clock skew
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -38,7 +44,7 @@ use std::{
     },
 };
 
-/// What must happen in some run of many, or the test has gone blind.
+/// Coverage marks that at least one run must hit.
 const WANTED: [&str; 21] = [
     "cuts of links",
     "ends of partitions looked up",
@@ -67,7 +73,7 @@ fn env(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
 }
 
-/// What a run met, and its trace.
+/// Coverage counts and trace hash of a run.
 type Outcome = (BTreeMap<&'static str, u64>, u64);
 
 fn run(seed: u64) -> Outcome {
@@ -84,7 +90,7 @@ fn run(seed: u64) -> Outcome {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own")]
-fn what_clients_were_told_is_so() {
+fn client_observations_are_consistent_under_faults() {
     if let Some(seed) = env("SEED") {
         println!("{:#?}", Schedule::draw(seed));
         println!("{:#?}", run(seed));

@@ -1,5 +1,4 @@
-//! Members of a consumer group of our own: each moves on the positions of what it is given, from where the group has left off. Nobody's position goes back, whichever
-//! member, coordinator or link fails meanwhile.
+//! Members of a native consumer group. Each advances the committed offsets of its assigned partitions. An offset must never go back, despite member, coordinator or link failures.
 
 use crate::{
     ask::Trouble,
@@ -12,15 +11,15 @@ use millpond_wire::messages::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Members of the group, at any time.
+/// Number of members.
 pub(crate) const MEMBERS: usize = 3;
-/// A member that is silent for so long is taken for dead, in ms.
+/// Session timeout, in ms.
 const SESSION_MS: u32 = 3_000;
 
 pub(crate) struct Member {
     client: Client,
     id: String,
-    /// 0 if it is none.
+    /// Member epoch; 0 while not in the group.
     epoch: i64,
     /// Its partitions, and the position of each.
     owned: BTreeMap<u32, u64>,
@@ -32,7 +31,7 @@ impl Member {
         Self { client, id: format!("member-{number}"), epoch: 0, owned: BTreeMap::new(), commits: 0 }
     }
 
-    /// Stays in the group, or comes back, all through the run; from time to time it leaves.
+    /// Sends heartbeats and commits for the whole run, occasionally leaving and rejoining.
     pub(crate) async fn run(mut self) {
         loop {
             self.client.pause(300).await;
@@ -67,7 +66,7 @@ impl Member {
     }
 
     async fn leave(&mut self) {
-        // Whether that was heard or not: it is silent from here on, until it joins again.
+        // Drop the membership whether or not the coordinator receives the request.
         let left = self.beat(-1).await;
         self.forget();
         match left {
@@ -76,7 +75,7 @@ impl Member {
         }
     }
 
-    /// Gives up what it should not have, and takes what it should.
+    /// Applies the assignment in a heartbeat response.
     async fn reconcile(&mut self, reply: GroupHeartbeatReply) {
         if self.epoch == 0 {
             self.client.book.mark("members joined");
@@ -98,7 +97,7 @@ impl Member {
         self.owned.clear();
     }
 
-    /// It may have been taken for dead: then it begins anew.
+    /// Resets the member if it was evicted or fenced; otherwise backs off.
     async fn fail(&mut self, trouble: Trouble) {
         match &trouble {
             Trouble::Refused(failure) if [Code::UnknownMember, Code::FencedMember].contains(&failure.code()) => {
@@ -109,7 +108,7 @@ impl Member {
         }
     }
 
-    /// Commits the next position, each time until it is told that that is kept, or that it is no member any more.
+    /// Commits the next offset, retrying until it is acknowledged or the member is evicted.
     async fn move_on(&mut self, partition: u32) {
         self.commits += 1;
         while let Some(position) = self.owned.get(&partition).copied() {

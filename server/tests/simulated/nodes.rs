@@ -1,4 +1,4 @@
-//! The nodes, each as `millpond serve` runs it, and what a step of a schedule does to them.
+//! Simulated nodes, started as `millpond serve` does, and fault injection.
 
 use crate::{
     ask::ask,
@@ -27,11 +27,11 @@ use millpond_wire::messages::{CreateTopic, DescribeCluster, DescribeClusterReply
 use std::{path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 
 pub(crate) const PORT: u16 = 7400;
-/// Where clients live; nothing happens to it but that links break.
+/// Host of the clients. Only network faults affect it.
 pub(crate) const CLIENTS: NodeId = NodeId(90);
-/// A cluster is whole in this time once nothing more happens to it.
+/// Time within which a cluster must become healthy after faults stop.
 pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(180);
-/// What a node says that ends before it has begun, since nobody takes it in.
+/// Startup error of a node that could not join the cluster.
 const NOT_TAKEN_IN: &str = "cannot join the cluster";
 
 pub(crate) struct Nodes {
@@ -41,7 +41,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// A cluster that is whole, with clients that have begun.
+    /// Starts a healthy cluster and the client workloads.
     pub(crate) fn start(schedule: &Schedule) -> Self {
         let this = Self::found(schedule);
         this.sim.set_faults(FaultPlan::survivable());
@@ -50,7 +50,7 @@ impl Nodes {
         this
     }
 
-    /// A cluster that is whole, and of which nobody wants anything.
+    /// Starts a healthy cluster without clients.
     pub(crate) fn found(schedule: &Schedule) -> Self {
         let sim = Sim::new(SimConfig { seed: schedule.seed, faults: FaultPlan::none() });
         let servers = schedule.nodes.iter().map(|node| sim.node(*node).addr(PORT)).collect();
@@ -77,7 +77,7 @@ impl Nodes {
             let start = Start { config: Arc::clone(&config), shared: Arc::clone(&shared), calls, mesh: senders.clone(), busy: |_| 0 };
             self.sim.node(node).start(CoreId(core as u16), |rt| async move {
                 if let Err(failed) = boot::run(rt.clone(), start).await {
-                    // As the process would end.
+                    // Simulate the process exiting.
                     rt.halt(&failed.to_string());
                 }
             });
@@ -102,7 +102,7 @@ impl Nodes {
                 maintain_every: Duration::from_secs(1),
                 ..LogConfig::default()
             },
-            // Clocks here run wrong by up to 5 hundredths either way.
+            // Simulated clocks drift by up to 5% in either direction.
             raft: RaftConfig { lease_drift_percent: self.schedule.leases.then_some(11), ..RaftConfig::default() },
             ip: at(node).ip(),
             tls: false,
@@ -120,7 +120,7 @@ impl Nodes {
         }
     }
 
-    /// Waits until some node says of the cluster what is wanted.
+    /// Waits until any node's cluster description satisfies `enough`.
     pub(crate) fn wait_for(&self, what: &str, enough: impl Fn(&DescribeClusterReply) -> bool + 'static) {
         let servers = self.book.servers.clone();
         let asked = self.sim.block_on(CLIENTS, move |rt| async move {
@@ -143,7 +143,7 @@ impl Nodes {
         }
     }
 
-    /// Why nodes have ended by themselves.
+    /// Returns each node's halt reason, if it has halted.
     fn ended(&self) -> Vec<Option<String>> {
         self.schedule.nodes.iter().map(|node| self.sim.halted(*node)).collect()
     }
@@ -175,7 +175,7 @@ impl Nodes {
         self.schedule.nodes.iter().for_each(|node| self.sim.node(*node).disk().calm());
     }
 
-    /// Something happens.
+    /// Injects a fault.
     pub(crate) fn perform(&self, what: &Fault) {
         let (sim, mark) = (&self.sim, |mark| self.book.mark(mark));
         match what {
@@ -223,7 +223,7 @@ impl Nodes {
     }
 }
 
-/// Whether each partition has its replicas, and all of them are near its end.
+/// Returns whether all nodes are up and every partition has a leader and all replicas in sync.
 pub(crate) fn is_whole(health: &DescribeClusterReply) -> bool {
     health.nodes.iter().all(|node| node.up) && health.leaderless.is_empty() && health.under_replicated.is_empty()
 }

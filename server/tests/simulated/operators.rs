@@ -1,4 +1,4 @@
-//! What operators and machines get wrong, and no fault of the schedule does: a disk that is lost, a clock that is days ahead.
+//! Operator and machine failures that the fault schedule does not cover: lost disks and large clock skew.
 
 use crate::{
     ask::ask,
@@ -26,7 +26,7 @@ impl Nodes {
         });
     }
 
-    /// Where the partition begins, or ends.
+    /// Returns the partition's start offset (`time_ms` -2) or end offset (-1).
     fn offset(&self, time_ms: i64) -> u64 {
         self.ask_all(move |client: Client| async move {
             let asked = ListOffset { topic: TOPIC.into(), partition: 0, time_ms, ..ListOffset::default() };
@@ -52,7 +52,7 @@ fn one_clock_that_is_ahead_deletes_nothing() {
         nodes.sim.node(ahead).jump_wall(30 * DAY_MS);
         nodes.run_for(Duration::from_secs(100));
         if seed >= 3 {
-            // It is restarted, as operators do, and has to find out the time again.
+            // After a restart, the node must determine the cluster time again.
             nodes.sim.kill(ahead);
             nodes.run_for(Duration::from_secs(2));
             nodes.up(ahead);
@@ -62,7 +62,7 @@ fn one_clock_that_is_ahead_deletes_nothing() {
     }
 }
 
-/// Nor may a follower whose clock is behind, once it leads and its clock is corrected: the records arrived there long ago, as it seemed.
+/// A follower whose clock was behind must not delete records after it becomes leader and its clock is corrected, although they appear to have arrived long ago.
 #[test]
 fn one_clock_that_was_behind_deletes_nothing() {
     for seed in 10..16 {
@@ -85,9 +85,9 @@ fn one_clock_that_was_behind_deletes_nothing() {
     }
 }
 
-/// Once all clocks say so, a week has passed.
+/// Retention applies once all clocks agree that a week has passed.
 #[test]
-fn all_clocks_together_delete_what_is_old() {
+fn records_expire_when_all_clocks_advance() {
     let nodes = cluster(9);
     nodes.write();
     nodes.schedule.nodes.iter().for_each(|node| nodes.sim.node(*node).jump_wall(8 * DAY_MS));
@@ -95,9 +95,9 @@ fn all_clocks_together_delete_what_is_old() {
     assert_eq!((nodes.offset(-2), nodes.offset(-1)), (RECORDS, RECORDS));
 }
 
-/// The founder of a cluster is started with its old command line, which names no other node.
+/// The bootstrap node loses its disk and restarts with its original command line, without `--join`.
 #[test]
-fn a_founder_without_its_disk_starts_no_second_cluster() {
+fn bootstrap_node_without_its_disk_starts_no_second_cluster() {
     for seed in 0..4 {
         let nodes = cluster(seed);
         nodes.write();
@@ -113,7 +113,7 @@ fn a_founder_without_its_disk_starts_no_second_cluster() {
     }
 }
 
-/// One link is cut, and a third node hears both ends.
+/// One link is cut, and the third node can reach both ends.
 #[test]
 fn partitions_behind_a_cut_link_are_not_reported_as_leaderless() {
     for seed in 0..3 {

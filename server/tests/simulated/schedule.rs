@@ -1,19 +1,19 @@
-//! What is done to nodes, and when: drawn from the seed before anything runs.
+//! Fault schedule, generated from the seed before the run.
 
 use crate::nodes::CLIENTS;
 use millpond_runtime::{CoreId, NodeId, sim::Draw};
 use std::time::Duration;
 
-/// Something that happens.
+/// A fault or a recovery action.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     Crash(NodeId),
     Kill(NodeId),
-    /// After so many polls: at any await.
+    /// Crashes after the given number of polls, at an arbitrary await point.
     CrashAtPoll(NodeId, u64),
     KillAtPoll(NodeId, u64),
     Cut(NodeId, NodeId),
-    /// From all others and from clients: it is not heard, it hears nothing, or both.
+    /// Cuts the node's inbound links, outbound links or both, to all other nodes and clients.
     Isolate {
         node: NodeId,
         deaf: bool,
@@ -25,12 +25,12 @@ pub(crate) enum Fault {
     Pause(NodeId, CoreId, Duration),
     SlowDisk(NodeId, u64),
     JumpClock(NodeId, i64),
-    /// All links and disks are as good as new.
+    /// Clears all link and disk faults.
     Mend,
     UpAll,
 }
 
-/// One run.
+/// Configuration and faults of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     pub(crate) seed: u64,
@@ -70,7 +70,7 @@ fn fault(nodes: &[NodeId], cores: u16, draw: &mut Draw) -> Fault {
             let (deaf, mute) = [(true, true), (true, false), (false, true)][draw.below(3) as usize];
             Fault::Isolate { node, deaf, mute }
         }
-        // What clients ask may lie on its way for longer than they wait for it, too.
+        // Client requests may be delayed beyond their timeout.
         10 => Fault::Clog(if draw.below(2) == 0 { CLIENTS } else { other }, node, Duration::from_millis(draw.below(12_000))),
         11 => Fault::Slow(node, other, 2 << draw.below(6)),
         12 => Fault::Reset(node, other),

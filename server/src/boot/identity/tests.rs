@@ -21,7 +21,7 @@ fn power_cut(sim: &Sim) {
     sim.restart(NODE);
 }
 
-/// Puts these bytes in the place of the file.
+/// Overwrites the identity file with `bytes`.
 fn put(sim: &Sim, bytes: Vec<u8>) {
     let done = sim.block_on(NODE, |rt| async move {
         let file = rt.open(&file(), Open::Create).await?;
@@ -34,14 +34,14 @@ fn put(sim: &Sim, bytes: Vec<u8>) {
     done.expect("it runs to its end").expect("written");
 }
 
-/// With a checksum that is right again.
+/// Recomputes the checksum.
 fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&bytes[..HEAD_BYTES]);
     bytes[HEAD_BYTES..HEAD_BYTES + 4].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// The refusal of a start with these bytes: what was done, and what came of it.
+/// Starts with `bytes` as the identity file and returns the failed operation and its cause.
 fn refusal(bytes: Vec<u8>) -> (String, String) {
     let sim = Sim::new(1);
     established(&sim, 2).expect("a first start");
@@ -66,9 +66,9 @@ fn an_identity_is_decided_once() {
     });
 }
 
-/// The power goes at any moment of a first start: the next one finds an identity, or decides one, and from then on it stays.
+/// After a power cut at any point of the first start, the next start finds or creates an identity, which then stays.
 #[test]
-fn a_first_start_that_is_cut_off_is_no_obstacle() {
+fn first_start_survives_a_power_cut() {
     for_seeds(200, |seed| {
         let sim = Sim::new(seed);
         let told = std::rc::Rc::new(std::cell::Cell::new(None));
@@ -77,7 +77,7 @@ fn a_first_start_that_is_cut_off_is_no_obstacle() {
             let core = core(rt).await.expect("a first start");
             tell.set(Some(core.identity));
         });
-        // Now and then past the end, so that what is told is held against what is found.
+        // Some seeds run to completion, so that the reported identity is compared with the recovered one.
         let within = std::time::Duration::from_micros(seed * seed * 2);
         let _ = sim.run_for(within);
         power_cut(&sim);
@@ -88,11 +88,11 @@ fn a_first_start_that_is_cut_off_is_no_obstacle() {
 }
 
 #[test]
-fn homes_are_added_and_never_taken_away() {
+fn log_dirs_are_added_but_never_removed() {
     let sim = Sim::new(1);
     let first = established(&sim, 2).expect("a first start");
     let grown = established(&sim, 5).expect("on more cores");
-    // The name of the directory itself is synced with the first home.
+    // The data directory's own entry is normally synced with the first log directory.
     let synced = sim.block_on(NODE, |rt| async move { rt.sync_dir(Path::new("/")).await });
     synced.expect("it runs to its end").expect("synced");
     assert_eq!(grown, Identity { homes: 5, ..first });
@@ -130,14 +130,14 @@ fn the_records_of_another_node_are_refused() {
         assert_eq!(failed.doing, "cannot open /data/core-00");
         assert!(failed.why.ends_with(&format!("is not ours: it says {what} {was}, expected {is}")), "{}", failed.why);
         assert_eq!(failed.advice, "check that the data directory belongs to this node and this version of millpond");
-        // With its own file again, nothing was harmed.
+        // The node starts again once its own file is restored.
         put(&sim, encode(ours));
         assert_eq!(start().expect("its own"), ours);
     }
 }
 
 #[test]
-fn damage_is_told_and_left_alone() {
+fn corrupt_identity_is_reported_and_not_modified() {
     let good = encode(IDENTITY);
     let why = |bytes| {
         let (doing, why) = refusal(bytes);
@@ -159,7 +159,7 @@ fn damage_is_told_and_left_alone() {
 }
 
 #[test]
-fn a_file_that_was_not_finished_counts_for_nothing() {
+fn leftover_temp_file_is_ignored() {
     let sim = Sim::new(1);
     let ours = established(&sim, 1).expect("a first start");
     let half = sim.block_on(NODE, |rt| async move { rt.open(&config().data.join(block::name_new(NAME)), Open::Create).await.map(drop) });
@@ -170,7 +170,7 @@ fn a_file_that_was_not_finished_counts_for_nothing() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(cluster_id: u64, node_id: u64, homes in 1..=HOMES_MAX) {
+    fn identity_round_trips(cluster_id: u64, node_id: u64, homes in 1..=HOMES_MAX) {
         let identity = Identity { cluster_id, node_id, homes };
         let bytes = encode(identity);
         prop_assert!(bytes.len() == BLOCK_BYTES && is_it(&bytes));
@@ -178,7 +178,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bit_of_the_head_may_flip(bit in 0..(HEAD_BYTES + 4) * 8) {
+    fn any_header_bit_flip_is_detected(bit in 0..(HEAD_BYTES + 4) * 8) {
         let mut bytes = encode(IDENTITY);
         bytes[bit / 8] ^= 1 << (bit % 8);
         decode(&bytes).expect_err("damaged");

@@ -1,4 +1,4 @@
-//! Starting the node, and telling the world that it has.
+//! Starts the node and reports when it is ready.
 
 use super::{CoreChoice, LogFormat, Settings};
 use crate::{
@@ -27,21 +27,21 @@ use std::{fs, io::IsTerminal, net::SocketAddr, os::unix::fs::PermissionsExt, tim
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// Most connections per core: what they cost while idle is a few KiB each.
+/// Maximum connections per core. An idle connection costs a few KiB.
 const CONNECTIONS_PER_CORE_MAX: usize = 100_000;
-/// How long the end of the process waits until the last lines of the log are written.
+/// Maximum wait at exit for queued log lines to be written.
 const FLUSH_LOG_WITHIN: Duration = Duration::from_secs(1);
-/// How often the files of TLS are looked at.
+/// Interval at which the TLS files are checked for changes.
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
-/// So many hundredths clocks of two nodes may run apart by, where leaders trust them.
+/// Maximum clock rate difference between nodes that leader leases tolerate, in percent.
 const LEASE_DRIFT_PERCENT: u8 = 10;
-/// A server with less memory could not keep to it.
+/// Minimum memory limit. The server cannot stay within a smaller one.
 const MEMORY_MIN_BYTES: u64 = 48 << 20;
-/// Where the machine's memory cannot be read.
+/// Assumed machine memory if the real size cannot be read.
 const MEMORY_FALLBACK_BYTES: u64 = 1 << 30;
 
 impl Settings {
-    /// Runs the node until it is asked to stop.
+    /// Runs the node until it receives a stop signal.
     pub(in crate::cli) async fn run(self, out: &mut Out) -> Result {
         let log = self.start_log()?;
         sys::create_private_files();
@@ -54,7 +54,7 @@ impl Settings {
 
     async fn serve(self, out: &mut Out, log: Flusher) -> Result {
         let config = self.config().await?;
-        // Of earlier versions anybody could read the files in it. If it does not exist yet, it is created so.
+        // Earlier versions left the data directory world-readable. A new one is created with this mode.
         let _ = fs::set_permissions(&config.node.data, fs::Permissions::from_mode(0o700));
         let disk = probe::file_system(&config.node.data);
         if disk.status != Status::Ok {
@@ -82,7 +82,7 @@ impl Settings {
             let cores = ready.cores.len();
             let text =
                 format!("Millpond serves on {}, {cores} {}{http}, data in {data}", ready.listen, if cores == 1 { "core" } else { "cores" });
-            // Whoever started us may not read: that is no reason not to serve.
+            // Keep serving even if standard output is closed.
             let _ = out.either(ready, text).and_then(|()| out.flush());
         });
         told.await.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
@@ -94,7 +94,7 @@ impl Settings {
     fn start_log(&self) -> Result<Flusher> {
         let advice = "give error, warn, info, debug, trace, off, or a filter such as `millpond=debug`";
         let filter = EnvFilter::try_new(&self.log).map_err(|e| Fail::usage(format!("`{}` is no filter: {e}", self.log), advice))?;
-        // A word that is no level would be taken for the name of a module, and nothing else be logged.
+        // A bare word that is not a level would be parsed as a module name and disable all other logging.
         let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
         if let Some(word) =
             self.log.split(',').map(str::trim).find(|word| !word.is_empty() && !word.contains(['=', ':', '[']) && !is_level(word))
@@ -164,7 +164,9 @@ impl Settings {
         Ok(ServeConfig { node, http: self.http, tls, cpus, pool_threads, idle_poll: self.idle_poll })
     }
 
-    /// The addresses of `--join`. A node that has joined must start without them: the names of nodes that are down may not resolve, as with containers.
+    /// Resolves the `--join` addresses.
+    ///
+    /// A node that has already joined must start even if none resolves: names of stopped nodes may not resolve, as with containers.
     async fn find_cluster(&self) -> Result<Vec<SocketAddr>> {
         let (mut found, mut failed) = (Vec::new(), None);
         for server in &self.join {
@@ -194,7 +196,7 @@ impl Settings {
     }
 }
 
-/// Reads the files of TLS again, every now and then and when that is asked for: certificates are renewed while a node serves.
+/// Reloads the TLS files periodically and on SIGHUP, so that certificates can be renewed without a restart.
 async fn renew(tls: Tls, mut asked: Signal) {
     loop {
         tokio::select! { _ = asked.recv() => {}, () = tokio::time::sleep(CERTIFICATES_EVERY) => {} }
@@ -206,7 +208,7 @@ async fn renew(tls: Tls, mut asked: Signal) {
     }
 }
 
-/// The addresses of a host with a port, at least one.
+/// Resolves `host:port` to at least one address.
 async fn find(server: &str, option: &str) -> Result<Vec<SocketAddr>> {
     let advice = || format!("give {option} a host that can be found, and with --join its port, such as node1.example.org:7400");
     let found = tokio::net::lookup_host(server).await.map_err(|e| Fail::new(format!("`{server}` cannot be found: {e}"), advice()))?;
@@ -214,7 +216,7 @@ async fn find(server: &str, option: &str) -> Result<Vec<SocketAddr>> {
     if found.is_empty() { Err(Fail::usage(format!("`{server}` has no address"), advice())) } else { Ok(found) }
 }
 
-/// Memory of this machine, or of the control group that holds us if that is less, in bytes.
+/// Returns the machine's memory or the cgroup limit, whichever is smaller, in bytes.
 pub(in crate::cli) fn machine_memory() -> u64 {
     let text = |path| fs::read_to_string(path).unwrap_or_default();
     let kib =

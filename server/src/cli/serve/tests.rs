@@ -19,7 +19,7 @@ fn with_file(args: &[&str], text: &str) -> Result<Settings> {
 }
 
 #[test]
-fn nothing_needs_to_be_said() {
+fn defaults_need_no_options() {
     let settings = line(&[]).settings().expect("the defaults are fine");
     assert_eq!(settings.data, Path::new("./data"));
     assert_eq!(settings.listen.to_string(), "127.0.0.1:7400");
@@ -29,7 +29,7 @@ fn nothing_needs_to_be_said() {
 }
 
 #[test]
-fn the_command_line_goes_before_the_file() {
+fn command_line_overrides_config_file() {
     let text = "insecure = true\ndata = '/srv'\nlisten = '0.0.0.0:1'\ncores = 2\nmemory = '1GiB'\nhttp = 'off'\nno-pin = true\nlog-format = 'json'";
     let settings = with_file(&["--data", "/mine", "--memory", "2GiB"], text).expect("valid");
     assert_eq!(settings.data, Path::new("/mine"));
@@ -43,7 +43,7 @@ fn the_command_line_goes_before_the_file() {
 }
 
 #[test]
-fn offsets_and_transactional_ids_are_kept_for_a_week_or_as_long_as_is_set() {
+fn offset_and_transactional_id_retention_defaults_to_a_week() {
     const WEEK_MS: i64 = 7 * 24 * 3_600 * 1_000;
     let Retention { offsets_ms, transactional_ids_ms } = line(&[]).settings().expect("the defaults are fine").retention;
     assert_eq!((offsets_ms, transactional_ids_ms), (WEEK_MS, WEEK_MS));
@@ -53,7 +53,7 @@ fn offsets_and_transactional_ids_are_kept_for_a_week_or_as_long_as_is_set() {
 }
 
 #[test]
-fn mistakes_in_the_file_are_named() {
+fn config_file_errors_name_the_problem() {
     for (text, says) in [
         ("offsets-retention-minutes = 0", "nonzero"),
         ("dta = 'x'", "unknown field `dta`"),
@@ -73,7 +73,7 @@ fn mistakes_in_the_file_are_named() {
 }
 
 #[test]
-fn other_machines_are_let_in_only_when_told() {
+fn public_address_requires_insecure_flag() {
     for args in [["--listen", "0.0.0.0:7400"], ["--http", "[::]:80"]] {
         let fail = line(&args).settings().expect_err("open to all");
         assert!(fail.message.contains("other machines") && fail.advice.contains("--insecure"));
@@ -94,7 +94,7 @@ fn cores_are_a_number_or_a_list() {
 }
 
 #[test]
-fn rights_are_heeded_if_that_is_said() {
+fn authorization_is_opt_in() {
     assert_eq!(line(&[]).settings().expect("fine").security, Security::default());
     let said = line(&["--authorize", "--super-user", "ann", "--super-user", "CN=bob,O=x;eve"]).settings().expect("fine").security;
     assert!(said.authorize);

@@ -1,4 +1,4 @@
-//! Who is let into a classic group, and whether a new generation is made for that.
+//! Admission of members to a classic group, and the decision whether a join triggers a rebalance.
 
 use super::{
     asked::{Join, Joined, Refused},
@@ -6,13 +6,13 @@ use super::{
     member::Member,
 };
 
-/// How somebody was let in.
+/// Outcome of admitting a member.
 pub(super) enum Admitted {
-    /// It waits for the next generation.
+    /// The member waits for the next generation.
     Waits(String),
-    /// It is in the one that lasts.
+    /// The member is part of the current generation.
     Now(Joined),
-    /// The same, once it is written that it goes by another id.
+    /// Like `Now`, but the response waits until the new member id is persisted.
     OnceWritten(Joined),
 }
 
@@ -42,9 +42,9 @@ impl Group {
         match self.phase {
             Phase::Empty => return Err(unknown(&join.member)),
             Phase::Preparing { .. } => {}
-            // The answer was lost on its way.
+            // A retry after a lost response.
             Phase::Completing { .. } if same => return Ok(Admitted::Now(self.joined(&id))),
-            // A leader joins anew when it sees that topics have changed.
+            // A rejoining leader does trigger a rebalance: it rejoins when topic metadata changes.
             Phase::Stable if same && id != self.leader => return Ok(Admitted::Now(self.joined(&id))),
             Phase::Completing { .. } | Phase::Stable => self.prepare(now_ms),
         }
@@ -52,7 +52,7 @@ impl Group {
         Ok(Admitted::Waits(id))
     }
 
-    /// Whether all others can share out in a way that this one can, too.
+    /// Returns whether the joining member shares the protocol type and at least one protocol with all other members.
     fn suits(&self, join: &Join) -> bool {
         let itself = join.instance.as_ref().and_then(|instance| self.instances.get(instance)).unwrap_or(&join.member);
         let mut others = self.members.iter().filter(|(id, _)| *id != itself).map(|(_, member)| member).peekable();
@@ -85,7 +85,7 @@ impl Group {
         Admitted::Waits(id)
     }
 
-    /// A member is there again under its name, as another process: it takes the place of the one before (KIP-345).
+    /// Replaces a static member with a new process that has the same instance id (KIP-345).
     fn come_back(&mut self, now_ms: u64, old: &str, id: String, join: &Join) -> Admitted {
         let mut member = self.members.remove(old).expect("names are those of members");
         let instance = join.instance.clone().unwrap_or_default();
@@ -106,7 +106,7 @@ impl Group {
                 let mut joined = self.joined(&id);
                 joined.skip_assignment = led && join.may_skip;
                 if led && !join.may_skip {
-                    // It would share out, and nobody would listen: somebody else leads, as far as it knows.
+                    // Report the old member id as the leader, so that the client does not compute an assignment that would be ignored.
                     old.clone_into(&mut joined.leader);
                     joined.members.clear();
                 }

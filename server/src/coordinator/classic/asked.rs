@@ -1,59 +1,59 @@
-//! What members of a classic group ask, what they are answered, and why they, and members of Kafka's newer sort, are refused.
+//! Requests and responses of the classic group protocol, and the errors that it shares with the consumer protocol (KIP-848).
 
 use bytes::Bytes;
 
-/// One way in which a group may share partitions out, as its members name it, and what a member says of itself for it.
+/// An assignment protocol that a member supports, with the member's metadata for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     /// Such as `range` or `cooperative-sticky`.
     pub name: String,
-    /// For the leader of the group to read: what the member subscribes to, and more. Nobody else looks into it.
+    /// The member's subscription and user data, intended for the group leader.
     pub metadata: Bytes,
 }
 
-/// A member wants to be in the next generation (JoinGroup).
+/// A JoinGroup request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
     /// The group.
     pub group: String,
-    /// Who it was called before; empty for one that is new.
+    /// The member id; empty for a new member.
     pub member: String,
-    /// The name under which it comes back after a restart (KIP-345).
+    /// The group instance id of a static member (KIP-345).
     pub instance: Option<String>,
-    /// What kind of group this is: `consumer`, `connect`.
+    /// The protocol type, such as `consumer` or `connect`.
     pub protocol_type: String,
-    /// What it could do, the dearest first.
+    /// Supported protocols, in order of preference.
     pub protocols: Vec<Protocol>,
-    /// Silent for this long, it is removed, in ms.
+    /// Time without a heartbeat after which the member is removed, in ms.
     pub session_timeout_ms: u32,
-    /// Within this time it joins each new generation, and hands out or fetches its part, in ms.
+    /// Time allowed for JoinGroup and for SyncGroup during a rebalance, in ms.
     pub rebalance_timeout_ms: u32,
-    /// What it calls itself.
+    /// The client id.
     pub client_id: String,
-    /// Where it connects from, for people.
+    /// The client host, for display.
     pub host: String,
-    /// It knows that a new member is told its name first, and joins by that (KIP-394).
+    /// Whether the client supports receiving a member id first and then rejoining with it (KIP-394).
     pub named_first: bool,
-    /// As a leader that came back it can be told not to share out (KIP-814).
+    /// Whether the client, as a returning static leader, supports skipping the assignment (KIP-814).
     pub may_skip: bool,
 }
 
-/// A generation has begun, and the member is in it.
+/// A JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// Its number.
+    /// The generation id.
     pub generation: i32,
-    /// What kind of group it is.
+    /// The protocol type.
     pub protocol_type: String,
-    /// The way of sharing out that all can do.
+    /// The selected protocol, which all members support.
     pub protocol: String,
-    /// Who shares out.
+    /// Member id of the leader, which computes the assignment.
     pub leader: String,
-    /// Who is told this.
+    /// Member id of the recipient.
     pub member: String,
-    /// The leader need not share out: all go on with what they have.
+    /// Whether the leader should skip the assignment because the current one remains valid.
     pub skip_assignment: bool,
-    /// Everybody, for the leader alone.
+    /// All members. Empty unless the recipient is the leader.
     pub members: Vec<JoinedMember>,
 }
 
@@ -62,97 +62,97 @@ pub struct Joined {
 pub struct JoinedMember {
     /// Its id.
     pub member: String,
-    /// The name under which it comes back.
+    /// The group instance id.
     pub instance: Option<String>,
-    /// What it says of itself.
+    /// The member's protocol metadata.
     pub metadata: Bytes,
 }
 
-/// Who speaks, in whatever comes after joining.
+/// Identity of the member that sends a request after joining.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Speaker {
     /// The group.
     pub group: String,
-    /// The id that it was given.
+    /// The member id.
     pub member: String,
-    /// The name under which it comes back.
+    /// The group instance id.
     pub instance: Option<String>,
-    /// The generation that it is in; -1 if in none.
+    /// The member's generation; -1 for none.
     pub generation: i32,
 }
 
-/// A member asks for its part, and the leader hands out those of all (SyncGroup).
+/// A SyncGroup request. It fetches the member's assignment; the leader's also carries all assignments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sync {
-    /// Who it is.
+    /// The sender.
     pub speaker: Speaker,
-    /// What kind of group it takes this for, if it says so.
+    /// The protocol type that the member expects, if specified.
     pub protocol_type: Option<String>,
-    /// By which way of sharing out, if it says so.
+    /// The protocol that the member expects, if specified.
     pub protocol: Option<String>,
-    /// By member, from the leader.
+    /// Assignments by member id, sent by the leader.
     pub assignments: Vec<(String, Bytes)>,
 }
 
-/// A member's part.
+/// A SyncGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synced {
-    /// What kind of group it is.
+    /// The protocol type.
     pub protocol_type: String,
-    /// How was shared out.
+    /// The selected protocol.
     pub protocol: String,
-    /// As the leader wrote it.
+    /// The member's assignment, as encoded by the leader.
     pub assignment: Bytes,
 }
 
-/// Who leaves: by its id, by the name under which it would come back, or by both.
+/// A leaving member, identified by member id, group instance id, or both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaver {
-    /// Its id; empty if whoever asks does not know it.
+    /// The member id; empty if the caller does not know it.
     pub member: String,
-    /// Its name.
+    /// The group instance id.
     pub instance: Option<String>,
 }
 
-/// A group, for people.
+/// Description of a classic group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
     /// `empty`, `preparing-rebalance`, `completing-rebalance` or `stable`.
     pub state: &'static str,
-    /// The newest generation.
+    /// The current generation.
     pub generation: i32,
-    /// What kind of group it is.
+    /// The protocol type.
     pub protocol_type: String,
-    /// How it shares out; empty between two generations.
+    /// The selected protocol; empty during a rebalance.
     pub protocol: String,
     /// Its members.
     pub members: Vec<DescribedMember>,
 }
 
-/// A member, for people.
+/// Description of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DescribedMember {
     /// Its id.
     pub member: String,
-    /// The name under which it comes back.
+    /// The group instance id.
     pub instance: Option<String>,
-    /// What it calls itself.
+    /// The client id.
     pub client_id: String,
-    /// Where it connects from.
+    /// The client host.
     pub host: String,
-    /// What it says of itself, for the way of sharing out that was chosen.
+    /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
-    /// Its part, as the leader wrote it.
+    /// The member's assignment, as encoded by the leader.
     pub assignment: Bytes,
 }
 
-/// Why a member is refused. Nothing took effect.
+/// Reason why a Kafka group request was rejected. Nothing took effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// A group has a name.
+    /// The group id is empty or too long.
     #[error("a group's name has 1 to {} bytes", super::super::NAME_BYTES_MAX)]
     GroupName,
-    /// The group does not know this member: it was silent for too long, or left, or never was there.
+    /// The member is unknown: its session expired, it left, or it never joined.
     #[error("the group does not know member {member}: join again, as a new member")]
     UnknownMember {
         /// Its id.
@@ -164,39 +164,39 @@ pub enum Refused {
         /// Its name.
         group: String,
     },
-    /// A generation is over, or was never there.
+    /// The request's generation is not the current one.
     #[error("the group is in generation {is}, and {said} was said: join again")]
     Generation {
-        /// The newest one.
+        /// The current generation.
         is: i32,
-        /// What was said.
+        /// The generation in the request.
         said: i32,
     },
-    /// A new generation is being made.
+    /// A rebalance is in progress.
     #[error("a new generation of the group is being made: join it")]
     Rebalance,
-    /// The name belongs to another member by now.
+    /// Another member has taken over the group instance id.
     #[error("another member has come under the name {instance}")]
     Fenced {
-        /// The name under which one comes back.
+        /// The group instance id.
         instance: String,
     },
-    /// The member's ways of sharing out are not those of the others, or it takes the group for another kind.
+    /// The member's protocol type or protocols are incompatible with the group.
     #[error("the group is of kind {is:?}, or its members have no way of sharing out in common with this one")]
     Inconsistent {
-        /// What kind of group it is.
+        /// The group's protocol type.
         is: String,
     },
-    /// The member shall join again by this name.
+    /// The member must rejoin with the assigned member id (KIP-394).
     #[error("join again as member {member}")]
     NameGiven {
-        /// The name.
+        /// The assigned member id.
         member: String,
     },
-    /// A timeout out of bounds.
+    /// The session timeout is out of range.
     #[error("a session lasts from {} to {} ms, and {is} was asked for", super::super::SESSION_MS_MIN, super::super::SESSION_MS_MAX)]
     SessionTimeout {
-        /// What was asked for, in ms.
+        /// The requested timeout, in ms.
         is: u32,
     },
     /// A field is too long.
@@ -207,50 +207,50 @@ pub enum Refused {
         /// The limit.
         max: usize,
     },
-    /// A member of the newer sort speaks by an epoch that it does not have.
+    /// A KIP-848 heartbeat carries the wrong member epoch.
     #[error("the member is in epoch {is}, and {said} was said: give up all partitions and join again")]
     FencedEpoch {
-        /// Its epoch.
+        /// The current member epoch.
         is: i32,
-        /// What was said.
+        /// The epoch in the request.
         said: i32,
     },
-    /// A member of the newer sort keeps or asks for positions by an epoch that is over, or not there yet.
+    /// A KIP-848 member commits or fetches offsets with a past or future epoch.
     #[error("the member is in epoch {is}, and {said} was said: try again after the next heartbeat")]
     StaleEpoch {
-        /// Its epoch.
+        /// The current member epoch.
         is: i32,
-        /// What was said.
+        /// The epoch in the request.
         said: i32,
     },
-    /// The name belongs to a member that is there.
+    /// The group instance id belongs to an active member.
     #[error("the member of the name {instance} has not left")]
     Unreleased {
-        /// The name under which one comes back.
+        /// The group instance id.
         instance: String,
     },
-    /// The coordinator does not share out in this way.
+    /// The server-side assignor is not supported.
     #[error("partitions are shared out as uniform or range, and {said} was asked for")]
     Assignor {
-        /// What was asked for.
+        /// The requested assignor.
         said: String,
     },
-    /// A pattern of topics that cannot be read.
+    /// The subscription's regular expression is invalid.
     #[error("the pattern of topics cannot be read: {why}")]
     Pattern {
-        /// Where and why.
+        /// The parser's error message.
         why: String,
     },
-    /// A field is not as it must be.
+    /// A field is invalid.
     #[error("{what}")]
     Invalid {
-        /// The rule.
+        /// The violated rule.
         what: &'static str,
     },
-    /// The group, or the coordinator, holds as many as it may.
+    /// A limit of the group or the coordinator has been reached.
     #[error("there are {max} {what}, and no more are kept")]
     Full {
-        /// What there is too much of.
+        /// The kind of object that is limited.
         what: &'static str,
         /// The limit.
         max: usize,

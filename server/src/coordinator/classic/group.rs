@@ -1,4 +1,4 @@
-//! One classic group: which generation it is in, who belongs to it, and what it waits for.
+//! State machine of one classic group: its generation, members and rebalance phase.
 //!
 //! ```text
 //!            somebody joins                    all have joined, or time is over
@@ -9,8 +9,7 @@
 //!                                    +--------------------- Stable <------------------+
 //! ```
 //!
-//! What keeps a partition from having two readers: a generation begins when every member of the one before has joined it, and so has stopped reading what it is
-//! to give up, or is removed; and positions are kept for members of the newest generation only.
+//! Two rules keep a partition from having two consumers. A generation starts only when every previous member has rejoined, and thus stopped consuming its revoked partitions, or has been removed. Only members of the current generation can commit offsets.
 
 use super::{
     admission::Admitted,
@@ -24,47 +23,47 @@ use millpond_wire::messages::MemberInfo;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot::{Receiver, channel};
 
-/// So long a group that was empty waits for more members before its first generation, in ms. Each wait in which somebody came is followed by another one.
+/// Time that a previously empty group waits for more members before its first generation, in ms. The delay repeats if a member joined during it.
 pub const FIRST_WAIT_MS: u64 = 500;
 
-/// The end of a wait that goes on with another coordinator, until that one looks at its clock.
+/// Placeholder deadline of a rebalance restored from the log, replaced at the next tick.
 const NOT_YET_KNOWN: u64 = u64::MAX;
 
-/// What groups are called that share out partitions.
+/// Protocol type of groups that assign partitions.
 const CONSUMER: &str = "consumer";
 
-/// What has begun: to be written, as one batch, before the answer is waited for.
+/// A request in progress: state to persist as one batch before awaiting the response.
 #[must_use = "a generation lasts once it is written"]
 pub(super) struct Begun<T> {
-    /// The group as it will be.
+    /// The group state to persist.
     pub(super) write: Option<StoredGroup>,
-    /// What whoever asked is told, sooner or later; nothing, if the group was dropped.
+    /// Receives the response. Closed without one if the group is dropped.
     pub(super) answer: Receiver<Result<T, Refused>>,
 }
 
-/// What a group waits for.
+/// Rebalance phase of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// For somebody to join.
+    /// The group has no members.
     Empty,
-    /// For all to join, until then.
+    /// Waiting until `until_ms` for all members to join.
     Preparing { until_ms: u64, first: Option<First> },
-    /// For the leader to share out, and for that to be written.
+    /// Waiting for the leader's assignment and for it to be persisted.
     Completing { written: bool },
-    /// For nothing.
+    /// No rebalance is in progress.
     Stable,
 }
 
-/// The first wait of a group that was empty.
+/// State of the initial rebalance delay of a previously empty group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct First {
-    /// How long it may wait beyond, in ms.
+    /// Time by which the delay can still be extended, in ms.
     pub(super) left_ms: u64,
-    /// Somebody has come since.
+    /// Whether a member joined during the current delay.
     pub(super) grown: bool,
 }
 
-/// See the module.
+/// State of one classic group.
 #[derive(Debug)]
 pub(in super::super) struct Group {
     pub(super) phase: Phase,
@@ -72,20 +71,20 @@ pub(in super::super) struct Group {
     pub(super) protocol_type: String,
     /// Empty between generations.
     pub(super) protocol: String,
-    /// Who shares out; empty if there is nobody.
+    /// Member id of the leader; empty if the group has no members.
     pub(super) leader: String,
     pub(in super::super) members: BTreeMap<String, Member>,
-    /// The ids of members that come back by a name.
+    /// Member ids of static members, by group instance id.
     pub(super) instances: BTreeMap<String, String>,
-    /// Ids that were given and not joined by yet, and until when they may be.
+    /// Member ids that were issued but have not joined yet (KIP-394), with their deadlines.
     pub(super) given: BTreeMap<String, u64>,
-    /// Members that have not asked for their part by then are removed.
+    /// Deadline for SyncGroup. Members that miss it are removed.
     pub(super) sync_by_ms: Option<u64>,
-    /// There is a record of it, or was one.
+    /// Whether a record of the group was ever written.
     is_written: bool,
-    /// Members that are in its record have gone.
+    /// Whether members listed in the group's record have left.
     has_departed: bool,
-    /// About what it takes in memory.
+    /// Estimated memory use, in bytes.
     pub(in super::super) bytes: usize,
 }
 
@@ -109,7 +108,7 @@ impl Default for Group {
 }
 
 impl Group {
-    /// A member joins the next generation. One that is new is called `new_id`.
+    /// Handles JoinGroup. A new member gets the id `new_id`.
     pub(super) fn join(&mut self, now_ms: u64, join: &Join, new_id: String) -> Begun<Joined> {
         let (sender, receiver) = channel();
         let mut waiting = Some(sender);
@@ -124,7 +123,7 @@ impl Group {
             }
             Ok(Admitted::Waits(id)) => {
                 let member = self.members.get_mut(&id).expect("it was let in");
-                // The same client has asked again: it has given up the other request.
+                // A retry supersedes the member's earlier request.
                 answer(&mut member.joining, Err(Refused::Rebalance));
                 member.joining = waiting;
                 self.complete_if_all_joined(now_ms);
@@ -134,7 +133,7 @@ impl Group {
         Begun { write, answer: receiver }
     }
 
-    /// A member asks for its part; the leader shares out.
+    /// Handles SyncGroup. The leader's request carries the assignment.
     pub(super) fn sync(&mut self, now_ms: u64, sync: &Sync) -> Begun<Synced> {
         let (sender, receiver) = channel();
         let mut waiting = Some(sender);
@@ -168,7 +167,7 @@ impl Group {
         Begun { write, answer: receiver }
     }
 
-    /// A sign of life.
+    /// Handles a heartbeat.
     pub(super) fn beat(&mut self, now_ms: u64, speaker: &Speaker) -> Result<(), Refused> {
         self.know(speaker)?.alive(now_ms);
         match self.phase {
@@ -177,7 +176,7 @@ impl Group {
         }
     }
 
-    /// Somebody leaves, or is made to.
+    /// Removes a member, at its own or an administrator's request.
     pub(super) fn leave(&mut self, now_ms: u64, who: &Leaver) -> Result<(), Refused> {
         if self.given.remove(&who.member).is_some() {
             self.complete_if_all_joined(now_ms);
@@ -209,18 +208,18 @@ impl Group {
         Ok(())
     }
 
-    /// What was begun and could not be written: all join again.
+    /// Starts a new rebalance because the group's record could not be written.
     pub(super) fn unwritten(&mut self, now_ms: u64) {
-        // The record before this one may have members that are gone.
+        // The previous record may list members that have left.
         self.has_departed = true;
         self.prepare(now_ms);
         self.complete_if_all_joined(now_ms);
     }
 
-    /// What was begun is written: everybody has their part.
+    /// Completes the rebalance once its record is persisted, and sends the members their assignments.
     pub(super) fn written(&mut self, stored: StoredGroup) {
         if stored.rebalancing || self.phase != (Phase::Completing { written: true }) || stored.generation != self.generation {
-            // A newer generation is being made meanwhile.
+            // A newer rebalance has started in the meantime.
             return;
         }
         self.phase = Phase::Stable;
@@ -237,19 +236,20 @@ impl Group {
         self.weigh();
     }
 
-    /// Takes note that a record of this generation, with all members, is to be appended.
+    /// Marks all members as included in the record that is about to be appended.
     fn set_written(&mut self) {
         self.members.values_mut().for_each(|member| member.is_written = true);
         (self.is_written, self.has_departed) = (true, false);
     }
 
-    /// Whether members that are in the group's record have gone since this was last asked: then [`Group::remaining`] is to be written.
+    /// Returns whether persisted members have left since the last call. If so, [`Group::remaining`] must be written.
     pub(in super::super) fn take_departed(&mut self) -> bool {
         std::mem::take(&mut self.has_departed)
     }
 
-    /// The record of a group whose members have gone: those of the written ones that are left. They make the next generation, whichever node looks after them, and wait for
-    /// nobody who has left. Nothing if none are left.
+    /// Returns a record of the persisted members that remain, or `None` if there are none.
+    ///
+    /// The record is marked as rebalancing, so that a new coordinator starts the next generation without waiting for departed members.
     pub(in super::super) fn remaining(&self) -> Option<StoredGroup> {
         let mut stored = self.stored(|member| member.assignment.clone());
         stored.members.retain(|member| self.members.get(&member.id).is_some_and(|member| member.is_written));
@@ -257,7 +257,7 @@ impl Group {
         Some(stored).filter(|stored| !stored.members.is_empty())
     }
 
-    /// A group as it was written.
+    /// Restores a group from its record.
     pub(super) fn read_back(stored: StoredGroup) -> Self {
         let mut group = Self {
             phase: match stored.members.is_empty() {
@@ -286,7 +286,7 @@ impl Group {
         group
     }
 
-    /// Looks at the clock: who was silent for too long, what was waited for in vain. Those who are gone.
+    /// Processes session, join and sync timeouts. Returns the removed members.
     pub(super) fn tick(&mut self, now_ms: u64) -> Vec<String> {
         let mut gone: Vec<String> = self.members.iter_mut().filter_map(|(id, m)| m.is_overdue(now_ms).then(|| id.clone())).collect();
         gone.iter().for_each(|id| self.remove(now_ms, id));
@@ -313,7 +313,7 @@ impl Group {
         gone
     }
 
-    /// When to look at the clock next for those who wait, if for anything.
+    /// Returns the deadline of the current rebalance phase, if any.
     pub(super) fn due_ms(&self) -> Option<u64> {
         match self.phase {
             Phase::Preparing { until_ms, .. } => Some(until_ms),
@@ -322,22 +322,22 @@ impl Group {
         }
     }
 
-    /// Nobody is in it, and nobody is about to be.
+    /// Returns whether the group has neither members nor pending members.
     pub(in super::super) fn is_over(&self) -> bool {
         self.members.is_empty() && self.given.is_empty()
     }
 
-    /// Whether something of it is to be deleted when it is over.
+    /// Returns whether the group has a record that needs a tombstone when the group is removed.
     pub(in super::super) fn is_written(&self) -> bool {
         self.is_written
     }
 
-    /// Members, and those to whom an id was given.
+    /// Returns the number of members, including pending ones.
     pub(in super::super) fn people(&self) -> usize {
         self.members.len() + self.given.len()
     }
 
-    /// What it does, in a word.
+    /// Returns the name of the group's state.
     pub(in super::super) fn state(&self) -> &'static str {
         match self.phase {
             Phase::Empty => "empty",
@@ -347,7 +347,7 @@ impl Group {
         }
     }
 
-    /// Whether a new generation is being made.
+    /// Returns whether a rebalance is in progress.
     pub(in super::super) fn is_rebalancing(&self) -> bool {
         matches!(self.phase, Phase::Preparing { .. } | Phase::Completing { .. })
     }
@@ -360,12 +360,12 @@ impl Group {
         i64::from(self.generation)
     }
 
-    /// Whether its members share out topics.
+    /// Returns whether the protocol type is `consumer`.
     pub(in super::super) fn has_consumers(&self) -> bool {
         self.protocol_type == CONSUMER
     }
 
-    /// The topics that its members subscribe to. Nothing if they do not share out partitions, or that cannot be read.
+    /// Returns the subscribed topics; `None` if the members are not consumers or their metadata cannot be parsed.
     pub(in super::super) fn subscribed(&self) -> Option<BTreeSet<String>> {
         let mut topics = BTreeSet::new();
         for protocol in self.members.values().flat_map(|m| &m.protocols) {
@@ -374,7 +374,7 @@ impl Group {
         self.has_consumers().then_some(topics)
     }
 
-    /// Its members as our own protocol tells of them. What consumers have been given is looked into, since people want to know.
+    /// Describes the members for the native protocol, decoding the assignments of consumers.
     pub(in super::super) fn infos(&self) -> impl Iterator<Item = MemberInfo> {
         self.members.iter().map(|(id, m)| {
             let is_consumer = self.has_consumers();
@@ -400,7 +400,7 @@ impl Group {
         }
     }
 
-    /// The id of somebody who says who it is.
+    /// Returns the member id after checking that it matches the group instance id, if one is given.
     pub(super) fn named(&self, member: &str, instance: Option<&str>) -> Result<String, Refused> {
         match instance {
             Some(instance) => match self.instances.get(instance) {
@@ -412,7 +412,7 @@ impl Group {
         }
     }
 
-    /// A member of the newest generation.
+    /// Returns the member after validating its identity and generation.
     fn know(&mut self, speaker: &Speaker) -> Result<&mut Member, Refused> {
         let id = self.named(&speaker.member, speaker.instance.as_deref())?;
         let member = self.members.get_mut(&id).ok_or_else(|| unknown(&speaker.member))?;
@@ -434,7 +434,7 @@ impl Group {
         Ok(())
     }
 
-    /// A new generation is to be made: all join it.
+    /// Starts a rebalance, which requires all members to rejoin.
     pub(super) fn prepare(&mut self, now_ms: u64) {
         if matches!(self.phase, Phase::Preparing { .. }) {
             return;
@@ -462,7 +462,7 @@ impl Group {
         }
     }
 
-    /// The next generation begins, with those who have joined it. Those who have not, and do not come back by a name, are gone.
+    /// Starts the next generation. Removes and returns the dynamic members that have not rejoined.
     fn complete(&mut self, now_ms: u64) -> Vec<String> {
         let late = self.members.extract_if(.., |_, m| m.joining.is_none() && m.instance.is_none());
         let gone: Vec<(String, bool)> = late.map(|(id, member)| (id, member.is_written)).collect();
@@ -471,7 +471,7 @@ impl Group {
         let mut joining = self.members.iter().filter(|(_, m)| m.joining.is_some()).map(|(id, _)| id);
         if !self.members.is_empty() && self.members.get(&self.leader).is_none_or(|m| m.joining.is_none()) {
             let Some(first) = joining.next() else {
-                // Those who are left are waited for until their sessions end.
+                // Only static members that have not rejoined remain. Wait until their sessions expire.
                 self.wait_for_all(now_ms);
                 return gone;
             };
@@ -501,7 +501,7 @@ impl Group {
         gone
     }
 
-    /// Gives all members as long as the slowest may take to join the next generation.
+    /// Sets the join deadline from the longest rebalance timeout of any member.
     fn wait_for_all(&mut self, now_ms: u64) {
         let most_ms = self.members.values().map(|m| m.rebalance_timeout_ms).max().unwrap_or_default();
         self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(u64::from(most_ms)), first: None };
@@ -522,7 +522,7 @@ impl Group {
         self.weigh();
     }
 
-    /// The way of sharing out that all can do and most prefer; of several, the one that the leader prefers.
+    /// Selects the protocol that all members support and most prefer. The leader's preference breaks ties.
     pub(super) fn choose(&self) -> String {
         let leader = self.members.get(&self.leader).or_else(|| self.members.values().next());
         let common = |name: &str| self.members.values().all(|member| member.can(name));
@@ -536,7 +536,7 @@ impl Group {
         chosen.map(|chosen| common[chosen].to_owned()).unwrap_or_default()
     }
 
-    /// The generation, as one of its members is told.
+    /// Builds the JoinGroup response for a member.
     pub(super) fn joined(&self, id: &str) -> Joined {
         let leads = id == self.leader;
         let members = self.members.iter().filter(|_| leads).map(|(id, m)| m.joined(id, &self.protocol)).collect();

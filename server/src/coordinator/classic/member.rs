@@ -4,15 +4,15 @@ use super::asked::{DescribedMember, Join, Joined, JoinedMember, Protocol, Refuse
 use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
-/// Where the answer goes to somebody who waits for it.
+/// Response channel of a pending request, if there is one.
 pub(super) type Waiting<T> = Option<Sender<Result<T, Refused>>>;
 
-/// What a member takes beside its bytes, in bytes.
+/// Fixed memory overhead of a member, in bytes.
 const MEMBER_BYTES: usize = 1_024;
-/// What a way of sharing out takes beside its bytes.
+/// Fixed memory overhead of a protocol, in bytes.
 const PROTOCOL_BYTES: usize = 128;
 
-/// See the module.
+/// State of one member of a classic group.
 #[derive(Debug)]
 pub(in super::super) struct Member {
     pub(super) instance: Option<String>,
@@ -21,17 +21,17 @@ pub(in super::super) struct Member {
     pub(super) session_timeout_ms: u32,
     pub(super) rebalance_timeout_ms: u32,
     pub(super) protocols: Vec<Protocol>,
-    /// Its part in the generation that lasts.
+    /// The member's assignment in the current generation.
     pub(super) assignment: Bytes,
-    /// Silent until then, it is removed. Nothing for one that was read back, until the clock is looked at.
+    /// Session deadline. `None` for a restored member until the next tick.
     pub(super) deadline_ms: Option<u64>,
-    /// It wants to be in the next generation, and waits for that.
+    /// The pending JoinGroup request.
     pub(super) joining: Waiting<Joined>,
-    /// It waits for its part.
+    /// The pending SyncGroup request.
     pub(super) syncing: Waiting<Synced>,
-    /// It has asked for its part in this generation.
+    /// Whether the member has sent SyncGroup in this generation.
     pub(super) has_synced: bool,
-    /// It is in the record of its group.
+    /// Whether the member is listed in the group's record.
     pub(super) is_written: bool,
 }
 
@@ -53,7 +53,7 @@ impl Member {
         }
     }
 
-    /// It may be another process by now.
+    /// Updates the member from a JoinGroup request, which may come from a new process.
     pub(super) fn update(&mut self, join: &Join) {
         self.client_id.clone_from(&join.client_id);
         self.host.clone_from(&join.host);
@@ -62,12 +62,12 @@ impl Member {
         self.protocols.clone_from(&join.protocols);
     }
 
-    /// It has shown that it lives.
+    /// Extends the member's session.
     pub(super) fn alive(&mut self, now_ms: u64) {
         self.deadline_ms = Some(now_ms.saturating_add(u64::from(self.session_timeout_ms)));
     }
 
-    /// Whether it was silent for too long. Whoever waits for an answer is silent for that.
+    /// Returns whether the session has expired. A pending request keeps it alive, since a waiting member sends no heartbeats.
     pub(super) fn is_overdue(&mut self, now_ms: u64) -> bool {
         if self.joining.is_some() || self.syncing.is_some() {
             self.alive(now_ms);
@@ -87,12 +87,12 @@ impl Member {
         self.protocols.iter().find(|p| p.name == protocol).map(|p| p.metadata.clone()).unwrap_or_default()
     }
 
-    /// As the leader sees it.
+    /// Returns the member's entry in the leader's JoinGroup response.
     pub(super) fn joined(&self, id: &str, protocol: &str) -> JoinedMember {
         JoinedMember { member: id.to_owned(), instance: self.instance.clone(), metadata: self.metadata(protocol) }
     }
 
-    /// As people see it.
+    /// Returns the member's entry in a group description.
     pub(super) fn described(&self, id: &str, protocol: &str) -> DescribedMember {
         DescribedMember {
             member: id.to_owned(),
@@ -104,20 +104,20 @@ impl Member {
         }
     }
 
-    /// About what it takes in memory.
+    /// Returns the estimated memory use, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let protocols: usize = self.protocols.iter().map(|p| PROTOCOL_BYTES + p.name.len() + p.metadata.len()).sum();
         MEMBER_BYTES + protocols + self.assignment.len()
     }
 
-    /// Answers both of its requests, if it waits for any, that it is refused.
+    /// Fails the member's pending JoinGroup and SyncGroup requests.
     pub(super) fn refuse(&mut self, refused: &Refused) {
         answer(&mut self.joining, Err(refused.clone()));
         answer(&mut self.syncing, Err(refused.clone()));
     }
 }
 
-/// Answers whoever waits. If nobody listens any more, that is no matter: the member asks again, or falls silent.
+/// Responds to a pending request, if any. A closed receiver is harmless: the member retries or its session expires.
 pub(super) fn answer<T>(waiting: &mut Waiting<T>, with: Result<T, Refused>) {
     if let Some(waiting) = waiting.take() {
         let _nobody_listens = waiting.send(with);

@@ -1,13 +1,10 @@
-//! Classic consumer groups, as Kafka has had them from 0.9 on: the members agree among themselves on who reads what.
+//! Kafka's classic group protocol (since 0.9), in which the clients compute the assignment.
 //!
-//! Each *generation* begins when all members have joined it (JoinGroup); one of them, the leader, shares the partitions out (SyncGroup), and the coordinator passes on
-//! what it wrote without looking into it. Kafka Connect and others share out other things than partitions in the same way. The rules are those of Kafka's
-//! `GroupCoordinator`, with members by name (KIP-345), ids that are given first (KIP-394), and cooperative ways of sharing out, which are the members' affair.
+//! A *generation* starts when all members have joined (JoinGroup). The leader then sends the assignment (SyncGroup), which the coordinator forwards as opaque bytes. Kafka Connect and others assign resources other than partitions in the same way. The rules follow Kafka's `GroupCoordinator`, including static membership (KIP-345) and required member ids (KIP-394). Cooperative rebalancing is handled by the clients.
 //!
-//! A generation is written down before anybody has a part of it. So it outlives its coordinator: members go on with the next one without joining anew.
+//! A generation is persisted before any member receives its assignment, so members survive a coordinator failover without rejoining.
 //!
-//! Who joins waits for others, and who asks for a part waits for the leader. The answer comes through a channel; the node waits for it, and calls
-//! [`Coordinator::tick`] when [`Coordinator::due_ms`] says so.
+//! JoinGroup waits for the other members, and SyncGroup for the leader. Responses arrive through a channel. While awaiting one, the node calls [`Coordinator::tick`] at the time given by [`Coordinator::due_ms`].
 
 mod admission;
 mod asked;
@@ -29,25 +26,27 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot::Receiver;
 
-/// Most ways of sharing out that a member may name.
+/// Maximum number of protocols that a member may list.
 pub const PROTOCOLS_MAX: usize = 100;
 /// Longest record of a group, in bytes: it must fit into one batch.
 pub const GROUP_RECORD_BYTES_MAX: usize = 768 * 1024;
-/// The shortest and the longest time that members may have to join a generation, in ms.
+/// Minimum and maximum rebalance timeout, in ms.
 const REBALANCE_MS: (u32, u32) = (1, SESSION_MS_MAX);
 
-/// What was begun: records to be appended as one batch before anything else happens, and to be synced and applied before the answer is waited for.
+/// A JoinGroup or SyncGroup request in progress.
+///
+/// The caller must append `records` as one batch before any other coordinator call, and sync and apply them before awaiting the response.
 #[must_use = "a generation lasts only when its records are synced and applied"]
 #[derive(Debug)]
 pub struct Begun<T> {
-    /// At most one.
+    /// Records to append; at most one.
     pub records: Vec<Record>,
-    /// The answer, sooner or later; it never comes if the coordinator is gone.
+    /// Receives the response. Closed without one if the coordinator is dropped.
     pub answer: Receiver<Result<T, Refused>>,
 }
 
 impl Coordinator {
-    /// A member joins the next generation of its group. One that is new is called `new_id`, which nobody was ever called.
+    /// Handles JoinGroup. A new member gets `new_id`, which must never have been used.
     pub fn join(&mut self, now_ms: u64, mut join: Join, new_id: String) -> Result<Begun<Joined>, Refused> {
         check_group(&join.group)?;
         if !(SESSION_MS_MIN..=SESSION_MS_MAX).contains(&join.session_timeout_ms) {
@@ -62,7 +61,7 @@ impl Coordinator {
         }
         join.protocols.iter().try_for_each(|p| at_most("the name of a way of sharing out", p.name.len(), NAME_BYTES_MAX))?;
         if self.groups.contains_key(&join.group) || self.consumer.contains_key(&join.group) {
-            // Its members are of the other sort: the coordinator shares out among them.
+            // The group uses a protocol with server-side assignment.
             return Err(Refused::Inconsistent { is: String::new() });
         }
         let known = self.classic.get(&join.group);
@@ -82,7 +81,7 @@ impl Coordinator {
         Ok(Begun { records: self.record_generation(&join.group, begun.write), answer: begun.answer })
     }
 
-    /// A member asks for its part; the leader shares out.
+    /// Handles SyncGroup. The leader's request carries the assignment.
     pub fn sync(&mut self, now_ms: u64, sync: &Sync) -> Result<Begun<Synced>, Refused> {
         let group = self.classic_group(&sync.speaker)?;
         let begun = group.sync(now_ms, sync);
@@ -93,12 +92,12 @@ impl Coordinator {
         Ok(Begun { records: self.record_generation(&sync.speaker.group, begun.write), answer: begun.answer })
     }
 
-    /// A sign of life of a member of a classic group.
+    /// Handles a heartbeat from a member of a classic group.
     pub fn beat_classic(&mut self, now_ms: u64, speaker: &Speaker) -> Result<(), Refused> {
         self.classic_group(speaker)?.beat(now_ms, speaker)
     }
 
-    /// Members leave, or are made to; each is answered for itself.
+    /// Handles LeaveGroup and returns one result per member.
     pub fn leave_classic(&mut self, now_ms: u64, group: &str, who: &[Leaver]) -> Result<Vec<Result<(), Refused>>, Refused> {
         check_group(group)?;
         if let Some(left) = self.remove_consumers(group, who) {
@@ -112,47 +111,48 @@ impl Coordinator {
         Ok(left)
     }
 
-    /// What was begun for a group could not be written: all its members join again.
+    /// Starts a new rebalance because the group's record could not be written.
     pub fn unwritten(&mut self, now_ms: u64, group: &str) {
         if let Some(group) = self.classic.get_mut(group) {
             group.unwritten(now_ms);
         }
     }
 
-    /// Looks at the clock for one group. Nothing if it is not there.
+    /// Processes the timeouts of one group, if it exists, and returns the expired members.
     pub fn tick(&mut self, now_ms: u64, group: &str) -> Vec<Expired> {
         let gone = self.classic.get_mut(group).map(|here| here.tick(now_ms)).unwrap_or_default();
         self.drop_if_over(group);
         gone.into_iter().map(|member| Expired { group: group.to_owned(), member }).collect()
     }
 
-    /// When [`Coordinator::tick`] has something to do for those who wait in a group, if it ever will.
+    /// Returns when [`Coordinator::tick`] must next run for the group's pending requests, if at all.
     #[must_use]
     pub fn due_ms(&self, group: &str) -> Option<u64> {
         self.classic.get(group).and_then(Group::due_ms)
     }
 
-    /// A classic group. Nothing if it has no members.
+    /// Describes a classic group; `None` if it has no members.
     #[must_use]
     pub fn described(&self, group: &str) -> Option<Described> {
         self.classic.get(group).map(Group::described)
     }
 
-    /// Takes note of groups whose members have gone without a record of that, for [`Coordinator::write_changed`] to write it. To be called every now and then and not for each
-    /// member: a record has the whole group.
+    /// Queues groups that have lost persisted members for [`Coordinator::write_changed`].
+    ///
+    /// Call this periodically rather than per departure, because each record contains the whole group.
     pub fn note_departures(&mut self) {
         let departed = self.classic.iter_mut().filter_map(|(name, group)| group.take_departed().then(|| name.clone()));
         self.classic_changed.extend(departed);
     }
 
-    /// Some of the groups that are to be written, in order of their names: how many, and their records for one batch.
+    /// Returns one batch of records for the changed groups, in name order, and the number of groups covered.
     pub(super) fn classic_to_write(&self) -> (usize, Vec<Record>) {
         let (mut count, mut records, mut bytes) = (0, Vec::new(), 0);
         for name in &self.classic_changed {
-            // What one group under the name has left in the log is not the next one's.
+            // If the group is new and not yet persisted, the record of its predecessor with the same name gets a tombstone.
             let remaining = self.classic.get(name).filter(|group| group.is_written()).and_then(Group::remaining);
             if remaining.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX) {
-                // Its members say more of themselves than before. The next generation is written or refused as a whole.
+                // Member metadata has outgrown the record limit. Skip the group: its next generation is written or rejected as a whole.
                 count += 1;
                 continue;
             }
@@ -167,10 +167,10 @@ impl Coordinator {
         (count, records)
     }
 
-    /// A group was read from the log.
+    /// Applies a classic group record.
     pub(super) fn apply_group(&mut self, name: String, stored: Option<StoredGroup>) {
         if self.was_told_topics {
-            // It was written here: the group is ahead of it.
+            // This coordinator wrote the record, so the in-memory group is at least as new.
             if let (Some(group), Some(stored)) = (self.classic.get_mut(&name), stored) {
                 group.written(stored);
             }
@@ -192,7 +192,7 @@ impl Coordinator {
         self.classic.get_mut(&speaker.group).ok_or_else(|| unknown(&speaker.member))
     }
 
-    /// The record of a generation. It takes the place of what was to be written of the group before.
+    /// Builds the record of a generation, which supersedes any queued write for the group.
     fn record_generation(&mut self, group: &str, write: Option<StoredGroup>) -> Vec<Record> {
         let Some(stored) = write else { return Vec::new() };
         self.classic_changed.remove(group);

@@ -1,10 +1,10 @@
-//! A classic group as it is written into `__consumer_offsets`, so that its members go on when another node looks after it.
+//! Stored form of a classic group in `__consumer_offsets`, which lets members survive a coordinator failover.
 
 use super::{asked::Protocol, member::Member};
 use bytes::Bytes;
 use prost::Message;
 
-/// A generation whose members have their parts; or those of its members that are left, once some have gone.
+/// A generation with its assignments, or its remaining members after some have left.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct StoredGroup {
     #[prost(int32, tag = "1")]
@@ -17,12 +17,12 @@ pub(in super::super) struct StoredGroup {
     pub(super) leader: String,
     #[prost(message, repeated, tag = "5")]
     pub(super) members: Vec<StoredMember>,
-    /// Members have gone since this generation began, so that the next one is to be made.
+    /// Whether members have left since this generation started, so that a rebalance is needed.
     #[prost(bool, tag = "6")]
     pub(super) rebalancing: bool,
 }
 
-/// One of its members.
+/// Stored form of a member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct StoredMember {
     #[prost(string, tag = "1")]
@@ -37,7 +37,7 @@ pub(in super::super) struct StoredMember {
     session_timeout_ms: u32,
     #[prost(uint32, tag = "6")]
     rebalance_timeout_ms: u32,
-    /// The way of sharing out that was chosen, and what the member says of itself for it.
+    /// The selected protocol. `metadata` is the member's metadata for it.
     #[prost(string, tag = "7")]
     protocol: String,
     #[prost(bytes = "bytes", tag = "8")]
@@ -61,7 +61,7 @@ impl StoredMember {
         }
     }
 
-    /// The member, with its id.
+    /// Restores the member and returns it with its id.
     pub(super) fn read_back(self) -> (String, Member) {
         let member = Member {
             instance: self.instance,

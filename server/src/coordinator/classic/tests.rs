@@ -30,7 +30,7 @@ impl Seat {
         self.coordinator.set_topics(BTreeMap::from([(Arc::from("t"), view)]));
     }
 
-    /// Another node looks after the groups: it knows what was written.
+    /// Simulates a coordinator failover by replaying the log.
     fn moves(&mut self) {
         self.coordinator = Coordinator::new();
         for record in &self.log {
@@ -48,7 +48,7 @@ impl Seat {
         self.coordinator.check();
     }
 
-    /// What changed without a generation, as after a member has left.
+    /// Persists changes outside a rebalance, such as a member's departure.
     fn write_changed(&mut self) {
         keep(&mut self.coordinator, &mut self.log);
         self.coordinator.check();
@@ -100,7 +100,7 @@ fn speaker(joined: &Joined) -> Speaker {
     Speaker { group: "g".into(), member: joined.member.clone(), instance: None, generation: joined.generation }
 }
 
-/// What has been answered by now.
+/// Returns a response that must already be available.
 fn now<T>(answer: Answer<T>) -> Result<T, Refused> {
     answer?.try_recv().expect("it is answered")
 }

@@ -1,10 +1,8 @@
-//! One group of Kafka's newer sort: who belongs to it, what each is meant to own, and who may own what.
+//! State of one KIP-848 group: members, target assignment and partition ownership.
 //!
-//! Every change of members, subscriptions or topics begins a new *epoch*, and with it everybody is meant to own something anew: the *target*. Each member goes there
-//! by itself, from heartbeat to heartbeat ([`Member::reconcile`]), and whoever is there already is not disturbed.
+//! Every change of members, subscriptions or topics starts a new *epoch* with a new *target* assignment. Each member converges on its target independently through its heartbeats ([`Member::reconcile`]). Members whose target is unchanged are not interrupted.
 //!
-//! What keeps a partition from having two readers: it is given to a member only while no other was told to own it, or was and has not said since that it has
-//! given it up. Who is told that is in `owners`.
+//! A partition never has two consumers: it is assigned to a member only after its previous owner has acknowledged the revocation or been removed. `owners` tracks this.
 
 use super::{
     HEARTBEAT_MS, HEARTBEAT_WAITING_MS, MEMBERS_PER_GROUP_MAX, SESSION_MS,
@@ -19,28 +17,28 @@ use std::{
     sync::Arc,
 };
 
-/// The epoch by which a member leaves.
+/// Member epoch that signals leaving the group.
 pub(super) const LEAVE: i32 = -1;
 
-/// What the topics are.
+/// Topic metadata by name.
 pub(super) type Topics = BTreeMap<Arc<str>, TopicView>;
 
-/// See the module.
+/// State of one KIP-848 group.
 #[derive(Debug, Default)]
 pub(in super::super) struct Group {
     pub(super) epoch: i32,
     pub(in super::super) members: BTreeMap<Arc<str>, Member>,
-    /// The ids of members that come back by a name.
+    /// Member ids of static members, by group instance id.
     pub(super) instances: BTreeMap<String, Arc<str>>,
     pub(super) owners: Owners,
-    /// Members that are not as they are written, and those that are gone; the empty id is the group itself.
+    /// Ids of members with unpersisted changes, including removed members. The empty id stands for the group's own record.
     pub(super) changed: BTreeSet<Arc<str>>,
-    /// About what it takes in memory.
+    /// Estimated memory use, in bytes.
     pub(in super::super) bytes: usize,
 }
 
 impl Group {
-    /// Takes a heartbeat of a member that stays.
+    /// Handles a heartbeat from a member that is not leaving.
     pub(super) fn beat(&mut self, now_ms: u64, beat: &Beat, said: Said, topics: &Topics) -> Result<Beaten, Refused> {
         let (id, is_new) = self.speaker(beat)?;
         let before = self.members.get(&id).map(|m| (m.assigned.clone(), m.epoch));
@@ -60,7 +58,7 @@ impl Group {
         let gives_up = !member.revoking.is_empty();
         member.revoke_by_ms = gives_up.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
         let says_all = beat.rebalance_timeout_ms.is_some() && (beat.names.is_some() || beat.regex.is_some()) && beat.owned.is_some();
-        // Who joins, or speaks by an epoch that is over, did not get the last answer.
+        // A member that joins again or sends an old epoch missed the last response.
         let is_news =
             says_all || beat.epoch == 0 || before.is_none_or(|(assigned, epoch)| assigned != member.assigned || epoch != beat.epoch);
         let heartbeat_ms = if member.is_settled(self.epoch) { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
@@ -70,7 +68,7 @@ impl Group {
         Ok(beaten)
     }
 
-    /// A member leaves: for good, or for a while if it has a name to come back under.
+    /// Handles a member that leaves permanently, or temporarily if it is static.
     pub(super) fn leave(&mut self, beat: &Beat, topics: &Topics) -> Result<(), Refused> {
         let id = match &beat.instance {
             None => self.members.get_key_value(&*beat.member).map(|(id, _)| Arc::clone(id)).ok_or_else(|| unknown(&beat.member))?,
@@ -81,7 +79,7 @@ impl Group {
             return Ok(());
         }
         let member = self.members.get_mut(&id).expect("it was found above");
-        // Whoever is gone reads nothing any more.
+        // A departed member no longer consumes, so its pending revocations are complete.
         for slot in std::mem::take(&mut member.revoking) {
             self.owners.remove(&slot);
         }
@@ -91,7 +89,7 @@ impl Group {
         Ok(())
     }
 
-    /// Removes members; what they owned is free at once.
+    /// Removes members and releases their partitions immediately.
     pub(super) fn remove(&mut self, gone: &[Arc<str>], topics: &Topics) {
         if gone.is_empty() {
             return;
@@ -107,7 +105,7 @@ impl Group {
         self.assign(topics);
     }
 
-    /// Members that were silent for too long, or do not give up what they should.
+    /// Returns the members whose session or revocation deadline has passed.
     pub(super) fn overdue(&mut self, now_ms: u64) -> Vec<Arc<str>> {
         let mut overdue = Vec::new();
         for (id, member) in &mut self.members {
@@ -122,7 +120,7 @@ impl Group {
         overdue
     }
 
-    /// Topics have come, gone or grown. Those of a group that was read back are looked at for the first time, and need not have changed.
+    /// Resolves subscriptions after a topic change or a restore, and reassigns only if the target is no longer valid.
     pub(super) fn topics_changed(&mut self, topics: &Topics) {
         let mut patterns = subscription::Patterns::default();
         for member in self.members.values_mut() {
@@ -134,26 +132,26 @@ impl Group {
         self.weigh();
     }
 
-    /// Whether somebody speaks who may keep or ask for positions.
+    /// Validates the member id and epoch of an offset commit or fetch.
     pub(in super::super) fn knows(&self, member: &str, epoch: i32) -> Result<(), Refused> {
         let known = self.members.get(member).ok_or_else(|| unknown(member))?;
         if known.epoch == epoch { Ok(()) } else { Err(Refused::StaleEpoch { is: known.epoch, said: epoch }) }
     }
 
-    /// What it does, in a word.
+    /// Returns the name of the group's state.
     pub(in super::super) fn state(&self) -> &'static str {
         if self.members.values().all(|m| m.is_settled(self.epoch)) { "stable" } else { "reconciling" }
     }
 
-    /// Takes in a member as it was written.
+    /// Restores a member from its record. `None` is a tombstone.
     pub(super) fn read_back(&mut self, id: &str, member: Option<Member>) {
         if self.members.remove(id).is_some() {
-            // What was another's meanwhile, by its record or by its name, stays that one's.
+            // Keep the partitions and instance ids that another member's record has claimed since.
             self.owners.retain(|_, owner| **owner != *id);
             self.instances.retain(|_, named| **named != *id);
         }
         let Some(member) = member else { return };
-        // Of a group that was over, its own record may have been deleted and those of members not yet.
+        // The record of a removed group may have been deleted before those of its members.
         self.epoch = self.epoch.max(member.epoch);
         let id: Arc<str> = id.into();
         member.held().for_each(|slot| drop(self.owners.insert(*slot, Arc::clone(&id))));
@@ -163,7 +161,7 @@ impl Group {
         self.members.insert(id, member);
     }
 
-    /// Who speaks, and whether it is new here.
+    /// Finds or creates the sender of a heartbeat. Returns its id and whether it is new.
     fn speaker(&mut self, beat: &Beat) -> Result<(Arc<str>, bool), Refused> {
         if let Some(instance) = beat.instance.as_ref().filter(|instance| beat.epoch != 0 || self.instances.contains_key(*instance)) {
             if beat.epoch == 0 {
@@ -191,7 +189,7 @@ impl Group {
         }
     }
 
-    /// Somebody is there under a name that is known: it takes the place of the one before, if that went away or is itself.
+    /// Handles a join with a known instance id. Succeeds if the previous member left temporarily or has the same member id.
     fn come_back(&mut self, beat: &Beat, instance: &str) -> Result<Arc<str>, Refused> {
         let old = self.instances.get(instance).cloned().ok_or_else(|| unknown(&beat.member))?;
         if *old == *beat.member {
@@ -218,7 +216,7 @@ impl Group {
         }
     }
 
-    /// A member speaks by its epoch; or by the one before, if it did not get the last answer, and then owns nothing that is not its own.
+    /// Accepts the current member epoch, or, after a lost response, the previous one if the member owns only assigned partitions.
     fn check_epoch(&self, id: &Arc<str>, beat: &Beat) -> Result<(), Refused> {
         let member = self.members.get(id).ok_or_else(|| unknown(id))?;
         let has_its_own = || beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
@@ -228,9 +226,9 @@ impl Group {
         Err(Refused::FencedEpoch { is: member.epoch, said: beat.epoch })
     }
 
-    /// Begins an epoch: everybody is meant to own something anew.
+    /// Starts a new epoch and computes its target assignment.
     fn assign(&mut self, topics: &Topics) {
-        // What counts is where members are meant to go; at the last number there is, they all have come to it.
+        // Saturation is safe: reconciliation is driven by the target, even if the epoch no longer changes.
         self.epoch = self.epoch.saturating_add(1);
         self.changed.insert("".into());
         let targets = share::share(topics, &self.members);
@@ -243,7 +241,7 @@ impl Group {
         self.weigh();
     }
 
-    /// Whether everything that is subscribed to is meant for one member, who subscribes to it.
+    /// Returns whether every subscribed partition is in the target of exactly one of its subscribers.
     fn is_sound(&self, topics: &Topics) -> bool {
         let mut meant = BTreeSet::new();
         let wanted: BTreeSet<&Arc<str>> = self.members.values().flat_map(|m| &m.topics).collect();
@@ -282,7 +280,7 @@ impl Group {
     }
 }
 
-/// What a heartbeat says, checked for shape.
+/// The validated and parsed fields of a heartbeat.
 pub(super) struct Said {
     pub(super) names: Option<BTreeSet<Arc<str>>>,
     pub(super) assignor: Option<Assignor>,

@@ -1,4 +1,4 @@
-//! One member of a group of Kafka's newer sort: what it owns, and how it comes to own what it is meant to.
+//! One member of a KIP-848 group, and the reconciliation of its assignment with its target.
 
 use super::{
     asked::{Beat, Slot},
@@ -10,19 +10,19 @@ use std::{
     sync::Arc,
 };
 
-/// The epoch of a member that went away for a while, and comes back under its name.
+/// Epoch of a static member that has left temporarily.
 pub(super) const AWAY: i32 = -2;
-/// What a member takes beside its topics and partitions, in bytes.
+/// Fixed memory overhead of a member, in bytes.
 const MEMBER_BYTES: usize = 1_024;
-/// What a topic that a member subscribes to takes, its name not counted.
+/// Memory per subscribed topic, excluding its name, in bytes.
 const TOPIC_BYTES: usize = 64;
-/// What a partition takes: meant for, given to and looked up.
+/// Memory per partition in the target, the assignment and the owner map, in bytes.
 const SLOT_BYTES: usize = 192;
 
-/// Who may read which partition: what members own, and what they have not given up yet.
+/// The owner of each partition that is assigned or still being revoked.
 pub(super) type Owners = BTreeMap<Slot, Arc<str>>;
 
-/// See the module.
+/// State of one member of a KIP-848 group.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Member {
     pub(super) instance: Option<String>,
@@ -32,30 +32,31 @@ pub(in super::super) struct Member {
     pub(super) rebalance_timeout_ms: u32,
     pub(super) names: BTreeSet<Arc<str>>,
     pub(super) regex: Option<String>,
-    /// Those of its names that there are, and those that its pattern matches.
+    /// The resolved subscription: existing topics that are in `names` or match `regex`.
     pub(super) topics: BTreeSet<Arc<str>>,
     pub(super) assignor: Option<Assignor>,
-    /// The group's epoch that it has come to; [`AWAY`] if it went away for a while.
+    /// The group epoch that the member has reached; [`STATIC_LEAVE`] if it has left temporarily.
     pub(super) epoch: i32,
-    /// The one before, by which it speaks if it did not get the last answer.
+    /// The previous epoch, which the member sends if it missed the last response.
     pub(super) epoch_before: i32,
-    /// What it is meant to own in the end.
+    /// The target assignment.
     pub(super) target: BTreeSet<Slot>,
-    /// What it was told to own: as much of the target as nobody else may be reading.
+    /// The assignment sent to the member: the part of the target that no other member owns.
     pub(super) assigned: BTreeSet<Slot>,
-    /// What it was told to give up, and has not yet.
+    /// Partitions whose revocation the member has not acknowledged yet.
     pub(super) revoking: BTreeSet<Slot>,
-    /// Of `assigned`, what it has not said yet that it owns. Until it has, it is given nothing more: it may be on its way to own that still when it says that it owns
-    /// what it was given before, and that is not to be taken for having given it up.
+    /// Partitions in `assigned` that the member has not acknowledged yet.
+    ///
+    /// No further partitions are assigned until it has. Otherwise its report of an earlier assignment could be mistaken for the revocation of partitions that it is still about to acquire.
     pub(super) granted: BTreeSet<Slot>,
-    /// Silent until then, it is removed. Nothing for one that was read back, until the clock is looked at.
+    /// Session deadline. `None` for a restored member until the next expiry check.
     pub(super) deadline_ms: Option<u64>,
-    /// It gives up what it should until then, or is removed.
+    /// Revocation deadline. The member is removed if it misses it.
     pub(super) revoke_by_ms: Option<u64>,
 }
 
 impl Member {
-    /// Takes over what the member says of itself. Whether it wants other topics, or to have them shared out in another way.
+    /// Updates the member from a heartbeat. Returns whether its subscription or assignor changed.
     pub(super) fn update(&mut self, beat: &Beat, names: Option<BTreeSet<Arc<str>>>, assignor: Option<Assignor>) -> bool {
         self.client_id.clone_from(&beat.client_id);
         self.host.clone_from(&beat.host);
@@ -78,10 +79,11 @@ impl Member {
         before != (self.names.clone(), self.regex.clone(), self.assignor)
     }
 
-    /// A step towards the target: first it gives up what others are meant to have, then it comes to the group's epoch and gets what is free. `owned` is all that it
-    /// says it owns, if it does. Whether anything has changed.
+    /// Moves the member one step towards its target and returns whether anything changed.
+    ///
+    /// The member first revokes partitions outside the target, then advances to the group epoch and receives the unowned partitions. `owned` is the set that it reported, if any.
     pub(super) fn reconcile(&mut self, id: &Arc<str>, epoch: i32, owned: Option<&BTreeSet<Slot>>, owners: &mut Owners) -> bool {
-        // Who says nothing of what it owns may own it still.
+        // Without a report, assume that the member still owns the partitions.
         let owns = |slots: &BTreeSet<Slot>| owned.is_none_or(|owned| !slots.is_disjoint(owned));
         self.granted.retain(|slot| owned.is_none_or(|owned| !owned.contains(slot)));
         let mut changed = false;
@@ -92,7 +94,7 @@ impl Member {
             for slot in std::mem::take(&mut self.revoking) {
                 owners.remove(&slot);
             }
-            // For what it is to give up next it has as long again.
+            // The next revocation gets a new deadline.
             self.revoke_by_ms = None;
             changed = true;
         }
@@ -125,17 +127,17 @@ impl Member {
         changed
     }
 
-    /// What it may be reading.
+    /// Returns the partitions that the member may be consuming.
     pub(super) fn held(&self) -> impl Iterator<Item = &Slot> {
         self.assigned.iter().chain(&self.revoking)
     }
 
-    /// Whether it has come to where it is meant to.
+    /// Returns whether the member has reached its target.
     pub(super) fn is_settled(&self, epoch: i32) -> bool {
         (self.epoch == epoch || self.epoch == AWAY) && self.revoking.is_empty() && self.assigned == self.target
     }
 
-    /// About what it takes in memory.
+    /// Returns the estimated memory use, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let topics = self.names.iter().chain(&self.topics).map(|name| TOPIC_BYTES + name.len());
         let slots = self.target.len() + self.assigned.len() + self.revoking.len();

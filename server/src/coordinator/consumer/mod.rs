@@ -1,11 +1,13 @@
-//! Consumer groups of Kafka's newer sort (KIP-848): the coordinator shares out, and members come to their parts one by one.
+//! Kafka's consumer group protocol (KIP-848): the coordinator computes the assignment, and members reconcile independently.
 //!
-//! As in our own groups, from which they differ in what they must outlive: members keep their epochs, small numbers on the wire, when another node looks after them.
-//! So all that is told to a member is written before: each method here leaves what has changed to [`Coordinator::write_changed`], which comes before the
-//! answer, and the answer waits until that is synced.
+//! Unlike native groups, these groups survive a coordinator failover: members keep their epochs, which are only 32 bits on the wire. All state is therefore persisted before it is sent to a member. Each method queues its changes for [`Coordinator::write_changed`], and the response waits until they are synced.
 //!
-//! In reading order: [`asked`] what is said · `group` the rules of a group · `member` how a member gets from one assignment to the next · `share` who is meant to own
-//! what · `subscription` which topics are wanted · `stored` the records.
+//! - [`requests`]: requests and responses
+//! - `group`: the group state machine
+//! - `member`: reconciliation of one member
+//! - `assignors`: computation of the target assignment
+//! - `subscription`: resolution of subscriptions
+//! - `stored`: the record format
 
 mod asked;
 mod group;
@@ -35,23 +37,23 @@ use std::{
     sync::Arc,
 };
 
-/// Silent for this long, a member is removed, in ms; as Kafka's `group.consumer.session.timeout.ms`.
+/// Session timeout in ms, as Kafka's `group.consumer.session.timeout.ms`.
 pub const SESSION_MS: u64 = SESSION_MS_DEFAULT as u64;
-/// Time between heartbeats of a member that has come to its part, in ms; as Kafka's `group.consumer.heartbeat.interval.ms`.
+/// Heartbeat interval of a reconciled member in ms, as Kafka's `group.consumer.heartbeat.interval.ms`.
 pub const HEARTBEAT_MS: u32 = 5_000;
-/// Time between those of one that gives something up or waits for what others give up, in ms.
+/// Heartbeat interval of a member that is revoking or waiting for partitions, in ms.
 pub const HEARTBEAT_WAITING_MS: u32 = 500;
-/// Bytes of all topics that one member names, together: they must fit into one record.
+/// Maximum total size of one member's topic names, in bytes. They must fit into one record.
 const NAMES_BYTES_MAX: usize = 128 * 1024;
-/// Records of one batch, and about their bytes.
+/// Maximum record count and approximate byte size of one batch.
 const BATCH_RECORDS: usize = 1_000;
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// What is written of a group: of itself, if the member's id is empty, or of a member.
+/// Group and member id of a record to write. An empty member id denotes the group's own record.
 pub(super) type Changed = (String, Arc<str>);
 
 impl Coordinator {
-    /// Takes a member's sign of life; it may join or leave by it. One that says no id is called `new_id`.
+    /// Handles ConsumerGroupHeartbeat, including joins and leaves. A member without an id gets `new_id`.
     pub fn beat_consumer(&mut self, now_ms: u64, mut beat: Beat, new_id: String) -> Result<Beaten, Refused> {
         let said = self.check_beat(&beat)?;
         if beat.member.is_empty() {
@@ -86,7 +88,7 @@ impl Coordinator {
         beaten
     }
 
-    /// Writes all that has changed in Kafka's groups and in transactions, in batches that `put` appends one after the other. What it refuses is tried again with the next ones.
+    /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A batch that `put` rejects stays queued for the next call.
     pub fn write_changed<E>(&mut self, mut put: impl FnMut(Vec<Record>) -> Result<(), E>) -> Result<(), E> {
         while !self.consumer_changed.is_empty() {
             let (mut records, mut bytes) = (Vec::new(), 0);
@@ -119,7 +121,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// A group of this sort. Nothing if it has no members.
+    /// Describes a KIP-848 group; `None` if it has no members.
     #[must_use]
     pub fn described_consumer(&self, group: &str) -> Option<Described> {
         let group = self.consumer.get(group)?;
@@ -148,7 +150,7 @@ impl Coordinator {
         Some(Described { state: group.state(), epoch: group.epoch, assignor: group.assignor().name(), members })
     }
 
-    /// Whether a member of a group of this sort may ask for positions; any group of another sort may be asked about.
+    /// Validates the member of an offset fetch for a KIP-848 group. Always succeeds for other group types.
     pub fn check_member(&self, group: &str, member: &str, epoch: i32) -> Result<(), Refused> {
         match self.consumer.get(group) {
             Some(group) if !member.is_empty() || epoch >= 0 => group.knows(member, epoch),
@@ -156,7 +158,7 @@ impl Coordinator {
         }
     }
 
-    /// Operators remove members of a group of this sort. Nothing if the group is not of this sort.
+    /// Removes members at an administrator's request. Returns `None` unless the group is a KIP-848 group.
     pub(super) fn remove_consumers(&mut self, name: &str, who: &[Leaver]) -> Option<Vec<Result<(), Refused>>> {
         let group = self.consumer.get_mut(name)?;
         let mut gone = Vec::new();
@@ -173,7 +175,7 @@ impl Coordinator {
         Some(results)
     }
 
-    /// Removes members whose sessions are over, or that do not give up what they should.
+    /// Removes members whose session or revocation deadline has passed.
     pub(super) fn expire_consumers(&mut self, now_ms: u64) -> Vec<Expired> {
         let mut expired = Vec::new();
         let names: Vec<String> = self.consumer.keys().cloned().collect();
@@ -187,7 +189,7 @@ impl Coordinator {
         expired
     }
 
-    /// Topics are not what they were.
+    /// Updates all KIP-848 groups after a topic change.
     pub(super) fn consumer_topics_changed(&mut self) {
         let names: Vec<String> = self.consumer.keys().cloned().collect();
         for name in names {
@@ -198,7 +200,7 @@ impl Coordinator {
         }
     }
 
-    /// A group's epoch was read from the log. What was written here is known already.
+    /// Applies a group epoch record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_epoch(&mut self, name: String, stored: Option<StoredEpoch>) {
         if self.was_told_topics {
             return;
@@ -209,7 +211,7 @@ impl Coordinator {
         }
     }
 
-    /// A member was read from the log. What was written here is known already.
+    /// Applies a member record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_member(&mut self, key: &[u8], name: String, id: &str, stored: Option<StoredMember>) -> Result<(), BadRecord> {
         if self.was_told_topics {
             return Ok(());
@@ -222,7 +224,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// What has changed in a group is to be written; one without members is no more.
+    /// Queues the group's changes for writing, and removes the group if it is empty.
     fn note(&mut self, name: &str) {
         let Some(group) = self.consumer.get_mut(name) else { return };
         let changed = std::mem::take(&mut group.changed);
@@ -235,7 +237,7 @@ impl Coordinator {
         self.consumer_changed.extend(changed.into_iter().map(|id| (name.to_owned(), id)));
     }
 
-    /// What must hold whatever the group is like.
+    /// Validates the heartbeat fields that do not depend on group state.
     fn check_beat(&self, beat: &Beat) -> Result<Said, Refused> {
         let is_name = |name: &str| (1..=NAME_BYTES_MAX).contains(&name.len());
         if !is_name(&beat.group) {
@@ -273,14 +275,14 @@ impl Coordinator {
         Ok(Said { names, assignor: assignor.transpose()? })
     }
 
-    /// Partitions with the names of their topics; those of topics that are gone are left out.
+    /// Groups partitions by topic name, omitting deleted topics.
     fn with_names(&self, slots: impl Iterator<Item = Slot>) -> Vec<TopicPartitions> {
         let by_topic = by_topic(&slots.collect());
         let named = self.topics.iter().filter_map(|(name, view)| Some((name, by_topic.get(&view.topic_id)?)));
         named.map(|(name, partitions)| TopicPartitions { topic: name.to_string(), partitions: partitions.clone() }).collect()
     }
 
-    /// Members as our own protocol tells of them.
+    /// Describes the members for the native protocol.
     pub(super) fn consumer_infos(&self, group: &Group) -> Vec<MemberInfo> {
         let info = |(id, m): (&Arc<str>, &member::Member)| MemberInfo {
             member_id: id.to_string(),
@@ -304,7 +306,7 @@ impl Group {
         self.members.values().flat_map(|m| &m.topics).map(ToString::to_string).collect()
     }
 
-    /// Members, and partitions that they may own or are meant to.
+    /// Returns the approximate number of members plus owned and target partitions.
     pub(super) fn parts(&self) -> usize {
         self.members.len() + 2 * self.owners.len()
     }

@@ -1,4 +1,4 @@
-//! How a group's partitions are shared out: the assignors that Kafka's servers have, by their names. Pure; the same arguments give the same answer.
+//! Kafka's server-side assignors, `uniform` and `range`. Pure and deterministic.
 
 use super::{asked::Slot, member::Member};
 use crate::coordinator::{
@@ -10,12 +10,12 @@ use std::{
     sync::Arc,
 };
 
-/// A way of sharing out.
+/// A server-side assignor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) enum Assignor {
-    /// Evenly, over all topics together, moving as little as can be: what a group does that asks for nothing else.
+    /// Balances across all topics with minimal movement. The default.
     Uniform,
-    /// Each topic in stretches, one per member: partitions of the same number in different topics go to the same member.
+    /// Gives each member a contiguous range of each topic, so that equally numbered partitions go to the same member.
     Range,
 }
 
@@ -34,13 +34,13 @@ impl Assignor {
     }
 }
 
-/// The way that most members prefer.
+/// Returns the assignor that most members prefer.
 pub(super) fn preferred(members: &BTreeMap<Arc<str>, Member>) -> Assignor {
     let votes = |assignor| members.values().filter(|m| m.assignor == Some(assignor)).count();
     if votes(Assignor::Range) > votes(Assignor::Uniform) { Assignor::Range } else { Assignor::Uniform }
 }
 
-/// Who should own what, in the order of the members.
+/// Computes the target assignment, in member order.
 pub(super) fn share(topics: &BTreeMap<Arc<str>, TopicView>, members: &BTreeMap<Arc<str>, Member>) -> Vec<BTreeSet<Slot>> {
     match preferred(members) {
         Assignor::Uniform => uniform(topics, members),
@@ -62,7 +62,7 @@ fn uniform(topics: &BTreeMap<Arc<str>, TopicView>, members: &BTreeMap<Arc<str>, 
 
 fn range(topics: &BTreeMap<Arc<str>, TopicView>, members: &BTreeMap<Arc<str>, Member>) -> Vec<BTreeSet<Slot>> {
     let mut shares = vec![BTreeSet::new(); members.len()];
-    // Those with names come first, so that nothing moves when they come back as others.
+    // Sort static members first and by instance id, so that nothing moves when they rejoin with new member ids.
     let mut order: Vec<(usize, (&Arc<str>, &Member))> = members.iter().enumerate().collect();
     order.sort_by_key(|(_, (id, m))| (m.instance.is_none(), m.instance.as_deref().unwrap_or(id)));
     let mut subscribers: BTreeMap<&Arc<str>, Vec<usize>> = BTreeMap::new();

@@ -1,7 +1,6 @@
-//! A group of Kafka's newer sort as it is written into `__consumer_offsets`: its epoch, and each member with what it owns and is meant to own. So members go on
-//! with the same epochs when another node looks after them.
+//! Stored form of a KIP-848 group in `__consumer_offsets`: its epoch, and each member with its current and target assignment. Members thus keep their epochs across a coordinator failover.
 //!
-//! Partitions are written as runs: three numbers each, all of which are small.
+//! Partition sets are run-length encoded, with three small numbers per run:
 //!
 //! ```text
 //!   | topic id, less that of the run before | first partition, less the end of the run before in the same topic | partitions |
@@ -11,17 +10,17 @@ use super::{asked::Slot, member::Member, share::Assignor};
 use prost::Message;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Most partitions that a record may say: more than there can be.
+/// Sanity limit on the partitions in a record, above the cluster's maximum.
 const SLOTS_MAX: u64 = 4 * crate::catalog::PARTITIONS_MAX as u64;
 
-/// What is written of the group itself.
+/// The group's own record.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct StoredEpoch {
     #[prost(int32, tag = "1")]
     pub(super) epoch: i32,
 }
 
-/// One of its members.
+/// The record of one member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct StoredMember {
     #[prost(string, optional, tag = "1")]
@@ -48,7 +47,7 @@ pub(in super::super) struct StoredMember {
     assigned: Vec<u64>,
     #[prost(uint64, repeated, tag = "12")]
     revoking: Vec<u64>,
-    /// Of the target, what is not in `assigned`; and what is in that alone.
+    /// Target partitions that are not in `assigned`. `to_go` holds the reverse difference.
     #[prost(uint64, repeated, tag = "13")]
     to_come: Vec<u64>,
     #[prost(uint64, repeated, tag = "14")]
@@ -75,7 +74,7 @@ impl StoredMember {
         }
     }
 
-    /// The member as it was; nothing if the partitions make no sense.
+    /// Restores the member; `None` if a partition list is invalid.
     pub(super) fn read_back(self) -> Option<Member> {
         let assigned = slots(&self.assigned)?;
         let to_go = slots(&self.to_go)?;

@@ -1,4 +1,4 @@
-//! Which topics a member wants: those that it names, and those whose whole names its pattern matches.
+//! Resolves a subscription to the topics that it names or whose whole names match its regular expression.
 
 use super::{group::Topics, member::Member};
 use crate::coordinator::pattern;
@@ -7,22 +7,22 @@ use std::{
     sync::Arc,
 };
 
-/// Patterns, each read once.
+/// Cache of the topics that match each regular expression.
 #[derive(Default)]
 pub(super) struct Patterns(BTreeMap<String, BTreeSet<Arc<str>>>);
 
-/// The topics that a member wants now.
+/// Returns the existing topics that a member subscribes to.
 pub(super) fn resolve(member: &Member, topics: &Topics) -> BTreeSet<Arc<str>> {
     resolve_with(member, topics, &mut Patterns::default())
 }
 
-/// The same for many members.
+/// Like `resolve`, with a cache shared across members.
 pub(super) fn resolve_with(member: &Member, topics: &Topics, patterns: &mut Patterns) -> BTreeSet<Arc<str>> {
     let mut wanted: BTreeSet<Arc<str>> = member.names.iter().filter(|name| topics.contains_key(*name)).cloned().collect();
     if let Some(regex) = &member.regex {
         let Patterns(known) = patterns;
         let matching = || {
-            // It was checked when it came; what cannot be read any more matches nothing.
+            // The pattern was validated on receipt. If it no longer compiles, it matches nothing.
             pattern::whole(regex).map(|regex| topics.keys().filter(|name| regex.is_match(name)).cloned().collect()).unwrap_or_default()
         };
         wanted.extend(known.entry(regex.clone()).or_insert_with(matching).iter().cloned());

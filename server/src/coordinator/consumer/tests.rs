@@ -24,7 +24,7 @@ impl Seat {
         seat
     }
 
-    /// Topics, their ids and partitions.
+    /// Sets the topics, given as (name, id, partition count).
     fn tell(&mut self, list: &[(&str, u64, u32)]) {
         self.topics =
             list.iter().map(|(name, topic_id, n)| (Arc::from(*name), TopicView { topic_id: *topic_id, partitions: *n })).collect();
@@ -32,7 +32,7 @@ impl Seat {
         self.keep();
     }
 
-    /// Another node looks after the groups: it knows what was written.
+    /// Simulates a coordinator failover by replaying the log.
     fn moves(&mut self) {
         self.coordinator = read_back(&self.log);
         self.coordinator.set_topics(self.topics.clone());

@@ -1,4 +1,4 @@
-//! The assignor alone: balanced, sticky, and no more movement than needed.
+//! Tests of the assignor: balance, stickiness and minimal movement.
 
 use super::*;
 use assignor::{Subscriber, assign};
@@ -16,7 +16,7 @@ fn run(counts: &BTreeMap<Arc<str>, u32>, people: &[Person]) -> Vec<BTreeSet<Part
     out
 }
 
-/// Every partition that somebody wants has exactly one owner, who wants it.
+/// Checks that every subscribed partition is assigned to exactly one of its subscribers.
 fn check_complete(counts: &BTreeMap<Arc<str>, u32>, people: &[Person], out: &[BTreeSet<Part>]) {
     let mut seen = BTreeSet::new();
     for (person, parts) in people.iter().zip(out) {
@@ -30,8 +30,7 @@ fn check_complete(counts: &BTreeMap<Arc<str>, u32>, people: &[Person], out: &[BT
     assert_eq!(seen.len(), all as usize);
 }
 
-/// No chain of moves makes the greater of two loads smaller: whoever can be reached from a member has at least as much,
-/// less one. Found by brute force over the members, not by classes.
+/// Checks that no member has two more partitions than a member reachable by a chain of moves. Uses brute force over members rather than classes.
 fn check_balanced(people: &[Person], out: &[BTreeSet<Part>]) {
     for start in 0..people.len() {
         let mut reached = BTreeSet::from([start]);
@@ -57,7 +56,7 @@ fn moved(people: &[Person], out: &[BTreeSet<Part>]) -> usize {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it is about real time")]
-fn large_groups_take_no_time() {
+fn large_groups_are_assigned_quickly() {
     let counts: BTreeMap<Arc<str>, u32> = (0..100).map(|i| (Arc::from(format!("t{i:03}")), 100)).collect();
     let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();
     let person = |had| Person { topics: topics.clone(), had };

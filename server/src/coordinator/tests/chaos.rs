@@ -1,9 +1,6 @@
-//! A whole group under a bad network: members that join, leave, die, come back, and whose heartbeats and answers are
-//! lost, repeated and late.
+//! Randomized test of a native group whose members join, leave, crash and rejoin while heartbeats and responses are lost, duplicated and delayed.
 //!
-//! What is watched is not the coordinator's opinion but what the members really read. A member keeps to the protocol: it
-//! obeys answers to its newest heartbeat, ignores others, and stops reading when it has had no answer for as long as its
-//! session lasts.
+//! The checks use what members consume, not the coordinator's state. A member follows the protocol: it obeys only the response to its latest heartbeat, and stops consuming after a session timeout without a response.
 
 use super::*;
 use proptest::prelude::*;
@@ -17,11 +14,11 @@ struct Client {
     epoch: i64,
     topics: Vec<String>,
     reading: BTreeSet<(String, u32)>,
-    /// To be given up, and not yet: it is still finishing what it read.
+    /// Revoked partitions whose records are still being processed.
     finishing: BTreeSet<(String, u32)>,
     heard_ms: u64,
     next_ms: u64,
-    /// Number of the heartbeat whose answer it waits for.
+    /// Number of the heartbeat that awaits a response.
     waits_for: Option<u64>,
 }
 
@@ -144,7 +141,7 @@ impl World {
         self.watch();
     }
 
-    /// What a member does on its own: finish, give up hope, send heartbeats.
+    /// Runs one step of a client: session timeout, revocations and heartbeats.
     fn live(&mut self, i: usize) {
         let now = self.now;
         let c = &mut self.clients[i];
@@ -196,7 +193,7 @@ impl World {
         }
     }
 
-    /// The one thing that must never happen.
+    /// Checks that no partition has two consumers.
     fn watch(&self) {
         let mut readers = BTreeMap::new();
         for c in &self.clients {
@@ -239,7 +236,7 @@ fn pick(world: &mut World) -> Option<usize> {
     Some(alive[world.dice.roll(alive.len() as u64) as usize])
 }
 
-/// Hundreds of changes under a bad network, then peace: everything is read by exactly one, evenly.
+/// Makes hundreds of changes on a faulty network, then checks that the group converges to a complete, balanced assignment.
 fn chaos(seed: u64, mixed: bool) {
     let mut world = World::new(seed, TOPICS);
     for _ in 0..30 {
@@ -259,7 +256,7 @@ fn chaos(seed: u64, mixed: bool) {
             }
             4 if world.loads().len() > 1 => {
                 if let Some(i) = pick(&mut world) {
-                    // SIGKILL: it reads no more, and nobody is told.
+                    // SIGKILL: the client stops consuming without notifying the coordinator.
                     world.clients[i].alive = false;
                     world.clients[i].forget();
                 }
@@ -293,7 +290,7 @@ fn fifty_members_under_a_bad_network() {
 }
 
 #[test]
-fn one_change_at_a_time_moves_no_more_than_must() {
+fn single_membership_change_moves_minimal_partitions() {
     let mut world = World::new(7, TOPICS);
     for _ in 0..20 {
         world.join(ALL);

@@ -1,4 +1,4 @@
-//! One thing at a time.
+//! Example-based tests of native groups and committed offsets.
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn code(refused: Result<impl Sized, Refused>) -> Code {
 }
 
 #[test]
-fn a_partition_moves_only_after_its_owner_has_given_it_up() {
+fn partition_moves_only_after_revocation_is_acknowledged() {
     let mut c = with(&[("t", 2)]);
     let (a1, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     assert_eq!(got, [t(0), t(1)]);
@@ -63,7 +63,7 @@ fn a_partition_moves_only_after_its_owner_has_given_it_up() {
     assert_eq!(got, [t(0)]);
     assert!(a2 > a1);
     assert_eq!(said(&mut c, 30, &beat("b", b1, &["t"], &[])).1, [], "a was told, and has not answered");
-    // A heartbeat that a sent before it knew: it owns nothing, but by an old epoch.
+    // A delayed heartbeat from a: it reports no partitions, but with an old epoch.
     assert_eq!(said(&mut c, 31, &beat("a", a1, &["t"], &[])), (a2, vec![t(0)]));
     assert_eq!(said(&mut c, 32, &beat("b", b1, &["t"], &[])).1, [], "an old epoch proves nothing");
 
@@ -76,7 +76,7 @@ fn a_partition_moves_only_after_its_owner_has_given_it_up() {
 }
 
 #[test]
-fn a_lost_answer_is_repeated_and_still_counts_as_owned() {
+fn lost_response_is_repeated_and_counts_as_owned() {
     let mut c = with(&[("t", 1)]);
     let (a1, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     assert_eq!(said(&mut c, 1, &beat("a", 0, &["t"], &[])), (a1, got), "the same answer to the same join");
@@ -84,7 +84,7 @@ fn a_lost_answer_is_repeated_and_still_counts_as_owned() {
 }
 
 #[test]
-fn the_dead_lose_their_partitions_and_are_fenced() {
+fn expired_members_lose_partitions_and_are_fenced() {
     let mut c = with(&[("t", 1)]);
     let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     let (b1, _) = said(&mut c, 5_000, &beat("b", 0, &["t"], &[]));
@@ -100,9 +100,9 @@ fn the_dead_lose_their_partitions_and_are_fenced() {
     assert!(c.list().groups.is_empty(), "a group without members and positions is no more");
 }
 
-/// A member gives a partition up, others move its position on, and it gets it back: what it had committed before, and comes late, is theirs to overtake (KIP-1251).
+/// A member loses a partition, another advances its offset, and the first regains it. A delayed commit from the first ownership is rejected (KIP-1251).
 #[test]
-fn what_a_member_committed_before_others_had_its_partition_comes_too_late() {
+fn commit_from_earlier_ownership_is_fenced() {
     let mut c = with(&[("t", 2)]);
     let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     let (b1, _) = said(&mut c, 1, &beat("b", 0, &["t"], &[]));
@@ -125,7 +125,7 @@ fn what_a_member_committed_before_others_had_its_partition_comes_too_late() {
 }
 
 #[test]
-fn a_member_that_does_not_let_go_is_removed_in_the_end() {
+fn member_that_never_revokes_is_removed() {
     let mut c = with(&[("t", 1)]);
     let (mut a, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     (a, _) = said(&mut c, 1, &beat("a", a, &["u"], &[("t", 0)]));
@@ -167,7 +167,7 @@ fn leaving_frees_at_once_and_may_be_repeated() {
 }
 
 #[test]
-fn topics_appear_grow_and_go() {
+fn assignment_follows_topic_changes() {
     let mut c = with(&[]);
     let (a, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     assert_eq!(got, []);
@@ -186,7 +186,7 @@ fn topics_appear_grow_and_go() {
 }
 
 #[test]
-fn positions_are_kept_by_members_for_what_they_own() {
+fn members_commit_only_owned_partitions() {
     let mut c = with(&[("t", 2)]);
     let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     let (b1, _) = said(&mut c, 1, &beat("b", 0, &["t"], &[]));
@@ -201,12 +201,12 @@ fn positions_are_kept_by_members_for_what_they_own() {
     let one = FetchOffsets { partitions: vec![TopicPartitions { topic: "t".into(), partitions: vec![1, 5] }], ..all.clone() };
     assert_eq!(c.fetch_offsets(&one).positions, [position(1, 8)]);
 
-    // a gives up t-1; from then on it cannot move its position.
+    // After a has revoked t-1, it cannot commit for it.
     let (a2, _) = said(&mut c, 2, &beat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
     let late = c.commit(1, &commit("a", a1, vec![position(1, 9)])).expect("accepted");
     assert!(late.reply.failures.is_empty(), "it may still own it");
     said(&mut c, 3, &beat("a", a2, &["t"], &[("t", 0)]));
-    // One that was overtaken on its way comes too late; the same one may come again.
+    // A commit with an older sequence number is rejected; a retry with the same one is accepted.
     let counted = |sequence, offset| CommitOffsets { sequence, ..commit("a", a2, vec![position(0, offset)]) };
     for (sequence, kept) in [(5, 1), (4, 0), (5, 1), (6, 1)] {
         let plan = c.commit(1, &counted(sequence, 7)).expect("accepted");
@@ -221,10 +221,9 @@ fn positions_are_kept_by_members_for_what_they_own() {
     let _ = b1;
 }
 
-/// A commit from outside that was overtaken on its way by a newer one of the same client does not take its place, whether that is applied or only written, or was
-/// read back by a new leader; one that is tried again does, and so does one of another client.
+/// A delayed non-member commit does not overwrite a newer one from the same client, whether that is applied, only appended, or replayed by a new leader. Retries and other clients' commits are accepted.
 #[test]
-fn a_commit_from_outside_that_comes_late_is_not_kept() {
+fn delayed_non_member_commit_is_ignored() {
     let mut c = with(&[("t", 2)]);
     let counted = |committer, sequence, offset| CommitOffsets { sequence, committer, ..commit("", 0, vec![position(0, offset)]) };
     let mut log = Vec::new();
@@ -251,10 +250,9 @@ fn a_commit_from_outside_that_comes_late_is_not_kept() {
     assert_eq!(next.commit(1, &counted(7, 10, 21)).expect("accepted").records.len(), 1);
 }
 
-/// The position that a member had read up to when it was forgotten may still be on its way when it has joined again and was told where
-/// the group is. If it were kept then, the member would go on from further back, and commit that: the position would go back.
+/// A commit sent before a member expired can arrive after it has rejoined and fetched the offsets. If accepted, the member's next commit would move the offset backwards.
 #[test]
-fn a_former_membership_commits_nothing() {
+fn commit_from_earlier_membership_is_fenced() {
     let mut c = with(&[("t", 1)]);
     let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
     assert_eq!(c.expire(10_000).len(), 1);
@@ -263,7 +261,7 @@ fn a_former_membership_commits_nothing() {
     let (a3, _) = said(&mut c, 10_002, &beat("a", a2, &["t", "u"], &[("t", 0)]));
     assert_eq!(a3, a2, "nothing was taken from it or given to it");
     assert_eq!(c.commit(1, &commit("a", a2, vec![position(0, 6)])).expect("it is a member by this epoch").records.len(), 1);
-    // It has grown since, and a commit that was under way meanwhile is of the same membership.
+    // The assignment grows. A commit in flight still belongs to the same membership.
     c.set_topics(topics(&[("t", 1), ("u", 1)]));
     let (a4, _) = said(&mut c, 10_003, &beat("a", a2, &["t", "u"], &[("t", 0)]));
     assert!(a4 > a2);
@@ -271,7 +269,7 @@ fn a_former_membership_commits_nothing() {
 }
 
 #[test]
-fn a_membership_ends_with_the_coordinator_that_gave_it() {
+fn epochs_from_previous_coordinator_are_fenced() {
     let lives = [(1, 1_000), (1_000, 1), (7, 7 + (1 << 32))];
     for (before, after) in lives {
         let start = |epochs| {
@@ -291,7 +289,7 @@ fn a_membership_ends_with_the_coordinator_that_gave_it() {
 }
 
 #[test]
-fn positions_survive_a_restart_and_not_their_topic() {
+fn offsets_survive_restart_but_not_topic_deletion() {
     let mut c = with(&[("t", 2)]);
     let plan = c.commit(1, &commit("", 0, vec![position(0, 7), position(1, 8)])).expect("nobody consumes");
     apply(&mut c, &plan.records);
@@ -301,12 +299,12 @@ fn positions_survive_a_restart_and_not_their_topic() {
     assert_eq!(again.fetch_offsets(&all), c.fetch_offsets(&all));
     assert_eq!(again.list().groups[0].state, "empty");
 
-    // Deleted and created anew under the same name: another topic.
+    // A topic recreated under the same name is a different topic.
     let anew: BTreeMap<_, _> = [(Arc::from("t"), TopicView { topic_id: 99, partitions: 2 })].into();
     let gone = again.set_topics(anew);
     assert_eq!(gone.len(), 2);
     assert!(again.fetch_offsets(&all).positions.is_empty());
-    // A position in the new one before the old ones are buried.
+    // Commit for the new topic before the tombstones are written.
     let kept = again.commit(1, &commit("", 0, vec![position(1, 1)])).expect("nobody consumes");
     apply(&mut again, &kept.records);
     let stale = again.still_stale(&gone);
@@ -319,7 +317,7 @@ fn positions_survive_a_restart_and_not_their_topic() {
     apply(&mut again, &gone);
     assert_eq!(code(again.describe(&DescribeGroup { group: "g".into() })), Code::UnknownGroup);
 
-    // The topic went while the server was down: the first news tells it.
+    // The topic was deleted while the server was down. The first `set_topics` detects that.
     let mut late = Coordinator::new();
     apply(&mut late, &plan.records);
     assert_eq!(late.set_topics(topics(&[("u", 1)])).len(), 2);
@@ -335,7 +333,7 @@ fn positions_survive_a_restart_and_not_their_topic() {
 }
 
 #[test]
-fn limits_are_limits() {
+fn limits_are_enforced() {
     let mut c = with(&[("t", 1)]);
     let refuse = |c: &mut Coordinator, change: &dyn Fn(&mut GroupHeartbeat)| {
         let mut b = beat("a", 0, &["t"], &[]);
@@ -359,7 +357,7 @@ fn limits_are_limits() {
 }
 
 #[test]
-fn foreign_records_are_refused() {
+fn invalid_records_are_rejected() {
     let mut c = with(&[]);
     for (key, value) in [(&b""[..], None), (b"\x02abc", None), (b"\x01\xff\xff", None), (b"\x01", Some(&b"\x09"[..]))] {
         c.apply(key, value).expect_err("refused");
@@ -368,15 +366,15 @@ fn foreign_records_are_refused() {
 }
 
 #[test]
-fn a_group_stays_in_its_partition() {
+fn group_to_partition_hash_is_stable() {
     // Part of the format: these must never change.
     assert_eq!((partition_of("", 50), partition_of("g", 50), partition_of("billing", 50)), (37, 24, 24));
     assert_eq!(partition_of("anything", 1), 0);
 }
 
-/// As it was written before epochs of leaders were kept, byte for byte; and with one.
+/// Decodes the exact bytes of a record that predates leader epochs, and of one that has a leader epoch.
 #[test]
-fn positions_of_old_have_no_epoch_and_new_ones_keep_theirs() {
+fn leader_epoch_is_optional_in_offset_records() {
     let mut c = with(&[("t", 2)]);
     let key = |partition: u8| [&[1, 10, 1, b'g', 18, 1, b't'][..], if partition > 0 { &[24, 1][..] } else { &[] }].concat();
     // Offset 7, and the topic's id.

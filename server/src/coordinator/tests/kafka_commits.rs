@@ -1,4 +1,4 @@
-//! Who may commit offsets for a group, as Kafka's group coordinator decides it.
+//! Tests that offset commits are validated as by Kafka's group coordinator.
 
 use super::*;
 use crate::coordinator::{
@@ -20,7 +20,7 @@ fn position() -> Vec<Position> {
     vec![Position { topic: "t".into(), offset: 5, ..Position::default() }]
 }
 
-/// How many records a commit by this member and epoch writes, outside of a transaction and in one.
+/// Returns the number of records that a commit by this member and epoch writes, without and with a transaction.
 fn commit(coordinator: &mut Coordinator, member: &str, generation: i32) -> [Result<usize, &'static str>; 2] {
     let speaker = Speaker { group: "g".into(), member: member.into(), instance: None, generation };
     let plain = coordinator.commit_from_kafka(times(0), &speaker, position(), None);
@@ -36,7 +36,7 @@ fn commit(coordinator: &mut Coordinator, member: &str, generation: i32) -> [Resu
     })
 }
 
-/// A consumer that assigns its own partitions commits by epoch -1. One of KIP-848 sends the member id that it chose all the same.
+/// A consumer with manual assignment commits with epoch -1. A KIP-848 client still sends its generated member id.
 #[test]
 fn without_members_any_sender_without_an_epoch_may_commit() {
     let mut coordinator = coordinator();
@@ -74,7 +74,7 @@ fn members_of_kip_848_commit_by_their_epochs() {
 }
 
 #[test]
-fn classic_members_commit_by_their_generation_and_only_transactions_while_it_is_completed() {
+fn classic_commits_need_current_generation_and_only_transactions_commit_during_sync() {
     let mut coordinator = coordinator();
     let join = Join {
         group: "g".into(),
@@ -101,9 +101,9 @@ fn classic_members_commit_by_their_generation_and_only_transactions_while_it_is_
     assert_eq!(commit(&mut coordinator, "", -1), [UNKNOWN, KEPT]);
 }
 
-/// Clients of Kafka reset a group by committing -1 or -2. They are returned what they committed; to everybody else nothing is committed.
+/// Kafka clients reset a group by committing -1 or -2 and read these values back. Other clients see no committed offset.
 #[test]
-fn negative_offsets_are_returned_to_clients_of_kafka_alone() {
+fn negative_offsets_are_visible_only_to_kafka_clients() {
     let mut coordinator = coordinator();
     let speaker = Speaker { group: "g".into(), generation: -1, ..Speaker::default() };
     for offset in [-1_i64, -2, i64::MIN] {

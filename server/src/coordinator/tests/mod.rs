@@ -21,14 +21,14 @@ fn unflat(parts: &BTreeSet<(String, u32)>) -> Vec<TopicPartitions> {
     parts.iter().map(|(topic, p)| TopicPartitions { topic: topic.clone(), partitions: vec![*p] }).collect()
 }
 
-/// Another node looks after what was written.
+/// Builds a new coordinator by replaying the log.
 pub(super) fn read_back(log: &[Record]) -> Coordinator {
     let mut coordinator = Coordinator::new();
     put(&mut coordinator, log);
     coordinator
 }
 
-/// What has changed is written, and read.
+/// Writes the coordinator's queued changes to the log and applies them.
 pub(super) fn keep(coordinator: &mut Coordinator, log: &mut Vec<Record>) {
     let mut written = Vec::new();
     let kept = coordinator.write_changed(|records| {
@@ -40,19 +40,19 @@ pub(super) fn keep(coordinator: &mut Coordinator, log: &mut Vec<Record>) {
     log.extend(written);
 }
 
-/// Records that are written are read.
+/// Applies written records.
 pub(super) fn put(coordinator: &mut Coordinator, written: &[Record]) {
     for record in written {
         coordinator.apply(&record.key, record.value.as_deref()).expect("it was written so");
     }
 }
 
-/// Both clocks at the same time.
+/// Returns both clocks set to `ms`.
 pub(super) fn times(ms: u64) -> transactions::Times {
     transactions::Times { mono_ms: ms, wall_ms: ms as i64, is_certain: true }
 }
 
-/// Numbers from a seed: xorshift.
+/// A seeded xorshift generator.
 pub(super) struct Dice(pub(super) u64);
 
 impl Dice {

@@ -1,4 +1,4 @@
-//! How long committed offsets and groups are kept that nobody uses.
+//! Tests of the retention of unused offsets and groups, and of per-user limits.
 
 use super::*;
 use crate::coordinator::{
@@ -10,7 +10,7 @@ use crate::coordinator::{
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 
-/// A coordinator, the log that it is written to, and one clock for both of its clocks.
+/// A coordinator, its log, and one time source for both clocks.
 struct Seat {
     now_ms: u64,
     coordinator: Coordinator,
@@ -24,13 +24,13 @@ impl Seat {
         seat
     }
 
-    /// Another node looks after the groups: it knows what was written.
+    /// Simulates a coordinator failover by replaying the log.
     fn moves(&mut self) {
         self.coordinator = read_back(&self.log);
         self.coordinator.set_topics(topics(&[("a", 4), ("b", 4)]));
     }
 
-    /// Time passes, in two steps, and members that send nothing are removed.
+    /// Advances time in two steps, expiring members that send no heartbeats.
     fn wait(&mut self, ms: u64) {
         for ms in [ms - 1, 1] {
             self.now_ms += ms;
@@ -38,7 +38,7 @@ impl Seat {
         }
     }
 
-    /// What a node does every second.
+    /// Runs the maintenance that a node performs every second.
     fn look(&mut self) {
         self.coordinator.expire(self.now_ms);
         let expired = self.coordinator.expire_offsets(self.now_ms as i64);
@@ -116,7 +116,7 @@ fn offsets_do_not_expire_while_members_subscribe_to_their_topic() {
         }
     }
     assert_eq!(seat.kept("g"), ["a"], "nobody subscribes to the other topic");
-    // The last member leaves: from here on time counts, whoever looks after the group.
+    // The last member leaves. Retention counts from here, also across a failover.
     seat.beat(-1);
     seat.look();
     seat.moves();
@@ -126,7 +126,7 @@ fn offsets_do_not_expire_while_members_subscribe_to_their_topic() {
     assert!(seat.kept("g").is_empty());
 }
 
-/// Native members are not written: those of a coordinator that failed were there until then.
+/// Native members are not persisted, so they count as present until the failover.
 #[test]
 fn a_group_of_native_members_is_in_use_until_its_coordinator_fails() {
     let mut seat = Seat::new();
@@ -149,7 +149,7 @@ fn a_group_of_native_members_is_in_use_until_its_coordinator_fails() {
 }
 
 #[test]
-fn clients_may_say_how_long_offsets_are_kept_and_operators_for_all() {
+fn client_retention_overrides_configured_retention() {
     let mut seat = Seat::new();
     seat.commit("short", NOBODY, "a", Some(MINUTE_MS as i64));
     seat.commit("long", NOBODY, "a", Some(30 * DAY_MS as i64));
@@ -164,7 +164,7 @@ fn clients_may_say_how_long_offsets_are_kept_and_operators_for_all() {
 }
 
 #[test]
-fn an_offset_that_a_transaction_may_change_does_not_expire() {
+fn offset_with_pending_transaction_does_not_expire() {
     let mut seat = Seat::new();
     seat.commit("g", NOBODY, "a", None);
     let speaker = Speaker { group: "g".into(), generation: -1, ..Speaker::default() };
@@ -179,9 +179,9 @@ fn an_offset_that_a_transaction_may_change_does_not_expire() {
     assert!(seat.kept("g").is_empty());
 }
 
-/// What was written before commits had a time counts from the first look on, and only once.
+/// An offset without a commit time is stamped once, at the first scan.
 #[test]
-fn offsets_without_a_time_count_from_the_first_look() {
+fn offsets_without_timestamp_expire_from_first_scan() {
     let mut seat = Seat::new();
     let key = Key { group: "g".into(), topic: "a".into(), partition: 0 };
     let value = Value { offset: 5, topic_id: 10, ..Value::default() };
@@ -214,7 +214,7 @@ fn offsets_with_long_metadata_are_written_in_several_batches() {
     }
 }
 
-/// There is no bound but memory for groups that nobody uses, and they expire some at a time.
+/// Only memory limits the number of unused groups, and they expire incrementally.
 #[test]
 fn unused_groups_do_not_keep_new_ones_from_committing() {
     const GROUPS: usize = 30_000;
@@ -233,9 +233,9 @@ fn unused_groups_do_not_keep_new_ones_from_committing() {
     assert_eq!(left, ["new"]);
 }
 
-/// A group without members and offsets is known for ten minutes: its former members are told to join again.
+/// A group without members and offsets is remembered for ten minutes, so that former members get an error that makes them rejoin.
 #[test]
-fn former_members_are_told_to_join_again() {
+fn former_members_get_unknown_member_until_group_expires() {
     use crate::coordinator::classic::Refused;
     let mut seat = Seat::new();
     let epoch = seat.beat(0);
@@ -265,7 +265,7 @@ fn a_group_without_its_last_offset_can_be_deleted() {
 }
 
 #[test]
-fn groups_are_deleted_with_what_waits_for_transactions() {
+fn group_deletion_removes_pending_offsets() {
     let mut seat = Seat::new();
     let speaker = Speaker { group: "g".into(), generation: -1, ..Speaker::default() };
     let position = Position { topic: "a".into(), offset: 9, ..Position::default() };
@@ -277,7 +277,7 @@ fn groups_are_deleted_with_what_waits_for_transactions() {
     seat.put(tombstones);
     assert!(seat.coordinator.end_in_group("g", 7, 1, true, 100).is_empty());
     assert!(matches!(seat.coordinator.delete(&delete, 100), Err(Refused::UnknownGroup { .. })));
-    // One that has lost its members and never had offsets is there, too, until it is deleted.
+    // An empty group that never had offsets also exists until it is deleted.
     seat.beat(0);
     assert!(matches!(seat.coordinator.delete(&delete, 100), Err(Refused::NotEmpty { .. })));
     seat.look();
@@ -286,14 +286,14 @@ fn groups_are_deleted_with_what_waits_for_transactions() {
     assert!(matches!(seat.coordinator.delete(&delete, 100), Err(Refused::UnknownGroup { .. })));
 }
 
-/// Groups of all sorts come, commit, leave and move to other coordinators. No offset expires before its time, and all do in the end.
+/// Random joins, commits, departures and failovers. No offset expires early, and all expire eventually.
 #[test]
-fn offsets_expire_in_their_time_whoever_looks_after_them() {
+fn offsets_expire_on_time_across_failovers() {
     const GROUPS: [&str; 4] = ["g0", "g1", "g2", "g3"];
     for seed in 0..60 {
         let mut dice = Dice((seed + 1_u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         let mut seat = Seat::new();
-        // When each group was committed for or had a member last, as its clients know it.
+        // The last time at which each group had a commit or a member, as seen by its clients.
         let mut used: BTreeMap<&str, u64> = BTreeMap::new();
         let mut members: BTreeMap<&str, i32> = BTreeMap::new();
         for _ in 0..400 {
@@ -360,7 +360,7 @@ fn offsets_expire_in_their_time_whoever_looks_after_them() {
     }
 }
 
-/// One user cannot fill the memory for the groups of all.
+/// One user cannot exhaust the coordinator's memory.
 #[test]
 fn a_user_takes_no_more_than_a_share_of_the_memory() {
     let mut seat = Seat::new();
@@ -381,7 +381,7 @@ fn a_user_takes_no_more_than_a_share_of_the_memory() {
     seat.coordinator.check_share("greedy", "greedy-0").expect("its groups go on");
 }
 
-/// Nor can one user take all groups with members, however small they are.
+/// One user cannot exhaust the limit on groups with members, however small they are.
 #[test]
 fn a_user_takes_no_more_than_a_share_of_the_groups() {
     let mut seat = Seat::new();

@@ -1,11 +1,11 @@
-//! Transactions next to their coordinator: that of the partition of `__consumer_offsets` which their transactional id falls into, as groups do.
+//! The transaction coordinator. Like a group, a transactional id hashes to a partition of `__consumer_offsets`.
 //!
-//! All that is told was written before: each method leaves what has changed to [`Coordinator::write_changed`]. A transaction that ends is decided once that is
-//! written; then it is ended wherever it has written ([`Coordinator::ending`]), as often as it takes, by whoever is the coordinator then.
+//! State is persisted before it is reported: each method queues its changes for [`Coordinator::write_changed`]. A commit or abort is decided once it is persisted. The current coordinator then writes markers to all participants ([`Coordinator::ending`]), retrying until that succeeds.
 //!
-//! Positions that are part of a transaction wait, written, next to their group, until the transaction ends there.
+//! Transactional offset commits are persisted as pending offsets with their group until the transaction ends there.
 //!
-//! In reading order: `transaction` the rules of one id · `stored` its record.
+//! - `transaction`: the state machine of one transactional id
+//! - `stored`: its record format
 
 mod stored;
 #[cfg(test)]
@@ -26,65 +26,65 @@ use crate::keyed::{BadRecord, Record};
 use millpond_wire::messages::{TopicPartitions, TransactionRefusal as Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest that a transaction may be open, in ms; as Kafka's `transaction.max.timeout.ms`.
+/// Maximum transaction timeout in ms, as Kafka's `transaction.max.timeout.ms`.
 pub const TIMEOUT_MS_MAX: u32 = 900_000;
-/// Bytes that one transaction's partitions and groups take in its record at most: it must fit into a batch.
+/// Maximum size of one transaction's partitions and groups in its record, in bytes. The record must fit into a batch.
 const RECORD_BYTES_MAX: usize = 256 * 1024;
 
-/// What has come of a producer that begins, or ends its transaction.
+/// Outcome of initializing a producer or ending a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It is done, and this is who the producer is from here on.
+    /// The request is complete. Holds the producer id and epoch to use from now on.
     Is(Who),
-    /// It needs an id that was never used: to be asked again with one.
+    /// The caller must retry with an unused producer id.
     NeedsId,
-    /// A transaction is being ended: to be asked again after that.
+    /// A transaction is being completed. The caller must retry afterwards.
     Wait,
 }
 
-/// A transaction that is to be ended wherever it has written.
+/// A decided transaction whose markers must be written to all participants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
-    /// As whom.
+    /// Producer id and epoch for the markers.
     pub who: Who,
-    /// Which one it is.
+    /// The transaction number.
     pub number: u32,
-    /// Whether it takes effect.
+    /// `true` to commit, `false` to abort.
     pub commit: bool,
     /// Partitions, with the ids of their topics.
     pub partitions: BTreeMap<Part, u64>,
-    /// Groups.
+    /// Groups that take part in the transaction.
     pub groups: BTreeSet<String>,
 }
 
-/// A transactional id, as it is told to people.
+/// Description of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DescribedTransaction {
     /// The producer.
     pub who: Who,
-    /// How its transaction stands.
+    /// The transaction state.
     pub state: State,
-    /// It is given up after so many ms.
+    /// Time after which an open transaction is aborted, in ms.
     pub timeout_ms: u32,
-    /// When it began, in milliseconds since 1970; -1 if none is open.
+    /// Start time in milliseconds since 1970; -1 if no transaction is open.
     pub began_ms: i64,
-    /// Where it has written.
+    /// The partitions in the transaction.
     pub partitions: Vec<TopicPartitions>,
 }
 
-/// Both clocks: the monotonic one, and that of the world, in milliseconds.
+/// The current monotonic and wall-clock time, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// Monotonic.
     pub mono_ms: u64,
     /// Since 1970.
     pub wall_ms: i64,
-    /// Whether the nodes agree on `wall_ms`. Nothing expires by it otherwise.
+    /// Whether the nodes agree on `wall_ms`. If not, nothing expires by wall-clock time.
     pub is_certain: bool,
 }
 
 impl Times {
-    /// The time since when something is kept. While the time is not certain this is 0: it is then kept since the time was certain.
+    /// Returns the timestamp from which retention counts. It is 0 while the wall clock is not trusted; retention then starts once it is.
     #[must_use]
     pub fn kept_since_ms(self) -> i64 {
         if self.is_certain { self.wall_ms } else { 0 }
@@ -92,7 +92,9 @@ impl Times {
 }
 
 impl Coordinator {
-    /// A producer begins under a transactional id. `known` if it says who it was, `fresh` if there is an id that was never used.
+    /// Handles InitProducerId for a transactional id.
+    ///
+    /// `known` is the producer id and epoch that the client sent, if any. `fresh` is an unused producer id, if the caller has one.
     pub fn init_transactions(
         &mut self,
         now: Times,
@@ -114,7 +116,7 @@ impl Coordinator {
             self.note_transaction(id, now, changed);
             return done;
         }
-        // A producer that names an id of which nothing is known any more gets a new one (KIP-360).
+        // An unknown transactional id gets a new producer id, even if the client sent an old one (KIP-360).
         if self.bytes_left() == 0 {
             return Err(Refusal::Full);
         }
@@ -124,7 +126,7 @@ impl Coordinator {
         Ok(Step::Is((fresh, 0)))
     }
 
-    /// Partitions and groups come into a transaction, or are asked whether they are in it. Its number.
+    /// Adds partitions and groups to a transaction, or only verifies that it contains them if `add` is false. Returns the transaction number.
     pub fn join_transaction(
         &mut self,
         now: Times,
@@ -161,7 +163,7 @@ impl Coordinator {
         Ok(number)
     }
 
-    /// A producer ends its transaction. `begins_epoch` in the second version of the protocol.
+    /// Handles EndTxn. `bumps_epoch` is set for version 2 of the transaction protocol (KIP-890).
     pub fn end_transaction(
         &mut self,
         now: Times,
@@ -179,7 +181,7 @@ impl Coordinator {
         done
     }
 
-    /// What is to be ended of an id's transaction, if that is being ended.
+    /// Returns the markers to write if the transaction is decided but not yet complete.
     #[must_use]
     pub fn ending(&self, id: &str) -> Option<Ending> {
         let is = self.transactions.get(id).filter(|is| is.state.is_ending())?;
@@ -192,7 +194,7 @@ impl Coordinator {
         })
     }
 
-    /// That has ended everywhere.
+    /// Completes a transaction after all its markers have been written.
     pub fn complete_transaction(&mut self, now: Times, id: &str, ended: &Ending) {
         let is = self.transactions.get_mut(id).filter(|is| is.state.is_ending() && is.number == ended.number && is.ends_as == ended.who);
         if let Some(is) = is {
@@ -201,11 +203,12 @@ impl Coordinator {
         }
     }
 
-    /// A producer has a transaction open in a partition, where its last one had the number `ended`. If that is none that is ended from here, the number of a marker
-    /// that may end it; no other one gets it. Nothing if nobody here looks after the producer.
+    /// Reserves a unique marker number for aborting a hanging transaction in a partition.
+    ///
+    /// `ended` is the number of the producer's last completed transaction in that partition. Returns `None` if this coordinator does not know the producer.
     ///
     /// # Errors
-    /// [`Refusal::State`] if it is a part of what is open here; [`Refusal::Concurrent`] while one of the producer is being ended.
+    /// [`Refusal::State`] if the partition is in the producer's ongoing transaction; [`Refusal::Concurrent`] while a transaction of the producer is being completed.
     pub fn disown_transaction(
         &mut self,
         now: Times,
@@ -220,7 +223,7 @@ impl Coordinator {
         Ok(Some(number))
     }
 
-    /// Gives up transactions that are open for too long, and forgets ids that were silent for long. All ids whose transactions are being ended.
+    /// Aborts timed-out transactions and expires idle transactional ids. Returns all ids whose transactions await completion.
     pub fn expire_transactions(&mut self, now: Times) -> Vec<String> {
         let mut changed = Vec::new();
         for (id, is) in &mut self.transactions {
@@ -255,25 +258,25 @@ impl Coordinator {
         }
     }
 
-    /// An id, for people.
+    /// Describes a transactional id.
     #[must_use]
     pub fn described_transaction(&self, id: &str) -> Option<DescribedTransaction> {
         self.transactions.get(id).map(described)
     }
 
-    /// All ids, for people.
+    /// Describes all transactional ids.
     #[must_use]
     pub fn all_transactions(&self) -> Vec<(String, DescribedTransaction)> {
         self.transactions.iter().map(|(id, is)| (id.clone(), described(is))).collect()
     }
 
-    /// Counts the ends of transactions in groups here, so that whoever has looked at one can tell whether any has ended since.
+    /// Returns a counter of the transaction markers applied to groups, so that a caller can detect one that arrived since an earlier check.
     #[must_use]
     pub fn ends(&self) -> u64 {
         self.ends
     }
 
-    /// Ends a transaction in a group: some of what is to be written for that, at most `max` records; nothing if it has ended.
+    /// Commits or aborts a transaction's pending offsets in a group. Returns up to `max` records to write, and none once finished.
     pub fn end_in_group(&mut self, group: &str, producer_id: u64, number: u32, commit: bool, max: usize) -> Vec<Record> {
         self.ends += 1;
         let mut out = Vec::new();
@@ -290,14 +293,14 @@ impl Coordinator {
         out
     }
 
-    /// Partitions in which the position of a group waits for the end of a transaction.
+    /// Returns the partitions for which the group has pending transactional offsets.
     #[must_use]
     pub fn unstable(&self, group: &str) -> BTreeSet<(String, u32)> {
         let pending = self.pending.get(group).into_iter().flatten();
         pending.map(|((part, _), _)| (part.topic.to_string(), part.partition)).collect()
     }
 
-    /// Whether the position of a group in a partition waits for the end of a transaction.
+    /// Returns whether the group has a pending transactional offset for the partition.
     pub(super) fn is_pending(&self, group: &str, part: &Part) -> bool {
         self.pending.get(group).is_some_and(|pending| pending.range((part.clone(), 0)..=(part.clone(), u64::MAX)).next().is_some())
     }
@@ -316,7 +319,7 @@ impl Coordinator {
         }
     }
 
-    /// An id was read from the log. What was written here is known already.
+    /// Applies a transaction record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_transaction(&mut self, key: &[u8], id: &str, stored: Option<StoredTransaction>) -> Result<(), BadRecord> {
         if self.was_told_topics {
             return Ok(());
@@ -331,7 +334,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Some of what has changed, as records of one batch.
+    /// Returns one batch of records for the changed transactional ids.
     pub(super) fn transactions_to_write(&self) -> Vec<Record> {
         let to_record = |id: &String| records::write_transaction(id, self.transactions.get(id).map(StoredTransaction::new).as_ref());
         let mut bytes = 0;

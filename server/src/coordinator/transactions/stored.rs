@@ -5,7 +5,7 @@ use crate::coordinator::Part;
 use prost::Message;
 use std::sync::Arc;
 
-/// See the module.
+/// Stored state of a transactional id.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct StoredTransaction {
     #[prost(uint64, tag = "1")]
@@ -70,7 +70,7 @@ impl StoredTransaction {
         }
     }
 
-    /// As it was; nothing if it makes no sense.
+    /// Restores the transaction; `None` if the record is invalid.
     pub(super) fn read_back(self) -> Option<Transaction> {
         let epoch = |epoch: i32| i16::try_from(epoch).ok().filter(|epoch| *epoch >= 0);
         let who = |who: Option<StoredWho>| match who {

@@ -12,7 +12,7 @@ struct Seat {
     coordinator: Coordinator,
     log: Vec<Record>,
     now: Times,
-    /// The last id that was never used.
+    /// The most recently allocated producer id.
     fresh: u64,
 }
 
@@ -36,7 +36,7 @@ impl Seat {
         self.coordinator.set_topics(topics.collect());
     }
 
-    /// Another node looks after the ids: it knows what was written.
+    /// Simulates a coordinator failover by replaying the log.
     fn moves(&mut self) {
         self.coordinator = read_back(&self.log);
         self.tell();
@@ -85,7 +85,7 @@ impl Seat {
         ended
     }
 
-    /// It is ended everywhere.
+    /// Completes the transaction as if all markers were written.
     fn finish(&mut self, id: &str) -> Ending {
         let ending = self.coordinator.ending(id).expect("it is being ended");
         self.coordinator.complete_transaction(self.now, id, &ending);
@@ -105,7 +105,7 @@ impl Seat {
 }
 
 #[test]
-fn the_first_protocol_from_beginning_to_end() {
+fn protocol_v1_commits_and_aborts() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     let who = (41, 0);
@@ -131,7 +131,7 @@ fn the_first_protocol_from_beginning_to_end() {
 }
 
 #[test]
-fn by_the_second_protocol_each_end_begins_an_epoch() {
+fn protocol_v2_bumps_epoch_on_every_end() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Ok(1));
@@ -147,7 +147,7 @@ fn by_the_second_protocol_each_end_begins_an_epoch() {
 }
 
 #[test]
-fn a_newer_producer_fences_the_one_before_and_gives_its_transaction_up() {
+fn new_producer_fences_old_one_and_aborts_its_transaction() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Ok(1));
@@ -157,24 +157,24 @@ fn a_newer_producer_fences_the_one_before_and_gives_its_transaction_up() {
     assert_eq!((ending.who, ending.commit), ((41, 1), false));
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 2))));
     assert_eq!(seat.init("a", Some((41, 0))), Err(Refusal::Fenced));
-    // One that says who it is goes on from there, and is answered again if it asks again.
+    // A producer that sends its current epoch gets the next one, and a retry gets the same response.
     assert_eq!(seat.init("a", Some((41, 2))), Ok(Step::Is((41, 3))));
     assert_eq!(seat.init("a", Some((41, 2))), Ok(Step::Is((41, 3))));
     assert_eq!(seat.join("b", (41, 3), &[0], &[], true), Err(Refusal::Producer));
 }
 
-/// Clients that recover from an error name the producer that they had; kafka-go names producer 0 when it begins.
+/// Clients send their old producer id when recovering from an error; kafka-go sends producer id 0 at startup.
 #[test]
-fn a_producer_that_is_named_under_an_unknown_transactional_id_gets_a_new_id() {
+fn unknown_transactional_id_gets_new_producer_id() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", Some((0, 0))), Ok(Step::Is((41, 0))));
     assert_eq!(seat.init("a", Some((0, 0))), Err(Refusal::Fenced), "the id is known by now");
     assert_eq!(seat.init("a", Some((41, 0))), Ok(Step::Is((41, 1))));
 }
 
-/// The answer to the end of a transaction was lost, and the producer begins anew by the epoch that it had.
+/// The EndTxn response was lost, and the producer reinitializes with its old epoch.
 #[test]
-fn a_producer_waits_for_its_own_end_before_it_begins_anew() {
+fn reinit_waits_for_own_transaction_to_complete() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Ok(1));
@@ -186,7 +186,7 @@ fn a_producer_waits_for_its_own_end_before_it_begins_anew() {
 }
 
 #[test]
-fn what_is_open_for_too_long_is_given_up_whoever_looks_after_it() {
+fn timed_out_transaction_is_aborted_after_failover() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Ok(1));
@@ -197,7 +197,7 @@ fn what_is_open_for_too_long_is_given_up_whoever_looks_after_it() {
     assert_eq!(seat.wait(SECOND), ["a"]);
     assert_eq!(seat.finish("a").who, (41, 1));
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Err(Refusal::Fenced));
-    // Ids that nobody uses any more are forgotten.
+    // Idle transactional ids expire.
     assert!(seat.wait(8 * 24 * 3_600 * SECOND).is_empty());
     assert_eq!(seat.coordinator.described_transaction("a"), None);
     assert_eq!(seat.coordinator.bytes(), 0);
@@ -225,7 +225,7 @@ fn a_producer_whose_epochs_run_out_gets_another_id() {
     assert_eq!(seat.join("a", (99, 0), &[0], &[], true), Ok(1), "numbers begin anew with an id");
 }
 
-/// What does not fit into a record is refused, and many changes at once go in several batches.
+/// A transaction too large for one record is rejected, and many changes are split across batches.
 #[test]
 fn records_of_transactions_fit_into_batches() {
     let mut seat = Seat::new();
@@ -253,7 +253,7 @@ fn records_of_transactions_fit_into_batches() {
 }
 
 #[test]
-fn positions_wait_for_the_end_of_their_transaction() {
+fn offsets_stay_pending_until_transaction_ends() {
     let mut seat = Seat::new();
     let speaker = Speaker { group: "g".into(), member: String::new(), instance: None, generation: -1 };
     let position = |partition, offset| Position { topic: "t".into(), partition, offset, metadata: String::new(), leader_epoch: None };
@@ -268,10 +268,10 @@ fn positions_wait_for_the_end_of_their_transaction() {
     assert_eq!(seat.coordinator.unstable("g").len(), 2);
     seat.moves();
     assert_eq!(seat.coordinator.unstable("g").len(), 2);
-    // The end of another producer, or of an earlier transaction that comes late, changes nothing.
+    // Another producer's marker, or a late marker of an earlier transaction, changes nothing.
     assert!(seat.coordinator.end_in_group("g", 42, 1, true, 100).is_empty());
     assert!(seat.coordinator.end_in_group("g", 41, 0, true, 100).is_empty());
-    // Some at a time, each with its position.
+    // Each batch contains a committed offset together with the tombstone of its pending record.
     let some = seat.coordinator.end_in_group("g", 41, 1, true, 2);
     seat.put(some);
     assert_eq!((offsets(&seat), seat.coordinator.unstable("g").len()), (vec![(0, 9)], 1));
@@ -285,9 +285,9 @@ fn positions_wait_for_the_end_of_their_transaction() {
     assert_eq!((offsets(&seat), seat.coordinator.unstable("g").len()), (vec![(0, 9), (1, 3)], 0));
 }
 
-/// A transaction that hangs in a partition is ended by a number of its own; one that is open, or is being ended, is its coordinator's alone.
+/// A hanging transaction is aborted under a separate number. Only the coordinator may end one that is ongoing or being completed.
 #[test]
-fn what_hangs_is_ended_beside_what_is_open() {
+fn hanging_transaction_is_aborted_independently_of_ongoing_one() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     let who = (41, 0);
@@ -306,14 +306,14 @@ fn what_hangs_is_ended_beside_what_is_open() {
     assert_eq!(seat.disown(41, 1, i32::MAX as u32), Err(Refusal::Full));
 }
 
-/// The last of so many for the most part.
+/// Picks an index below `n`, usually the last.
 fn one_of(dice: &mut Dice, n: usize) -> usize {
     if dice.one_in(4) { dice.roll(n as u64) as usize } else { n - 1 }
 }
 
-/// Producers of one name come and go, ends are asked for again, coordinators move: each transaction has one end, each end one number, and an epoch that was fenced ends nothing.
+/// Random producer restarts, EndTxn retries and failovers for one transactional id. Each transaction has one outcome and a unique number, and a fenced epoch ends nothing.
 #[test]
-fn a_transaction_has_one_end_whatever_happens() {
+fn each_transaction_has_exactly_one_outcome() {
     let mut all = 0;
     for seed in 0..400 {
         let (mut seat, mut dice) = (Seat::new(), Dice((seed + 1_u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1));

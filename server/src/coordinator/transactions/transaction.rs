@@ -1,44 +1,43 @@
-//! What becomes of the transactions of one transactional id: who may write, where the one that is open has written, and how it ends.
+//! State machine of one transactional id: its producer, the participants of the open transaction, and the outcome.
 //!
 //! ```text
 //!   Empty ──add──► Ongoing ──end──► PrepareCommit ──all ended──► CompleteCommit ──add──► Ongoing ...
 //!                     └───end, time, a newer producer──► PrepareAbort ──all ended──► CompleteAbort
 //! ```
 //!
-//! As Kafka has it (KIP-98, KIP-360, KIP-890). In the second version of the protocol each end begins an epoch of the producer, so that whatever of an
-//! ended transaction is still under way comes too late; an end that is asked for again, by the epoch before, is answered as it was.
+//! The rules follow Kafka (KIP-98, KIP-360, KIP-890). In protocol version 2 every EndTxn bumps the producer epoch, which fences requests of the ended transaction that are still in flight. An EndTxn retried with the previous epoch gets the original response.
 
 use super::Step;
 use crate::coordinator::Part;
 use millpond_wire::messages::TransactionRefusal as Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// From this epoch on a producer gets another id: the last epoch is for fencing alone.
+/// Epoch at which a producer gets a new id. The last epoch is reserved for fencing.
 const EPOCH_MAX: i16 = i16::MAX - 1;
 
-/// Numbers stand in markers as signed ones.
+/// Limit on transaction numbers, which markers store as `i32`.
 const NUMBER_MAX: u32 = i32::MAX as u32;
 
-/// How a transaction stands. Names and numbers as Kafka's.
+/// Transaction state, with Kafka's names and codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum State {
-    /// There was none yet.
+    /// No transaction has started yet.
     Empty = 0,
-    /// Records are written.
+    /// A transaction is open.
     Ongoing = 1,
-    /// It takes effect, and is being ended everywhere.
+    /// The commit is decided and its markers are being written.
     PrepareCommit = 2,
-    /// It is given up, and is being ended everywhere.
+    /// The abort is decided and its markers are being written.
     PrepareAbort = 3,
-    /// It has taken effect.
+    /// The transaction has committed.
     CompleteCommit = 4,
-    /// It was given up.
+    /// The transaction has aborted.
     CompleteAbort = 5,
 }
 
 impl State {
-    /// What Kafka's tools call it.
+    /// Returns the name that Kafka's tools use.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -56,30 +55,30 @@ impl State {
     }
 }
 
-/// A producer and its epoch.
+/// A producer id and epoch.
 pub type Who = (u64, i16);
 
-/// See the module.
+/// State of one transactional id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct Transaction {
     pub(super) who: Who,
-    /// By whom the last end, or beginning of an epoch, was asked for: it may not have got the answer.
+    /// Producer id and epoch that requested the last epoch bump, kept to recognize a retry.
     pub(super) before: Option<Who>,
     pub(super) timeout_ms: u32,
     pub(super) state: State,
     /// Counts the transactions of a producer id, from 1 on; 0 before the first.
     pub(super) number: u32,
-    /// As whom the one that is being ended is ended.
+    /// Producer id and epoch for the markers of the transaction being completed.
     pub(super) ends_as: Who,
-    /// With the ids of their topics.
+    /// The partitions in the transaction, with their topic ids.
     pub(super) partitions: BTreeMap<Part, u64>,
     pub(super) groups: BTreeSet<String>,
-    /// When it began, and when anything changed, in milliseconds since 1970.
+    /// Start time in milliseconds since 1970. `changed_ms` is the time of the last change.
     pub(super) began_ms: i64,
     pub(super) changed_ms: i64,
-    /// It is given up at this time of the monotonic clock. Nothing for one that was read back, until the clock is looked at.
+    /// Monotonic time at which the transaction is aborted. `None` for a restored transaction until the next expiry check.
     pub(super) deadline_ms: Option<u64>,
-    /// About what it takes in memory.
+    /// Estimated memory use, in bytes.
     pub(super) bytes: usize,
 }
 
@@ -88,7 +87,7 @@ impl Transaction {
         Self { who, timeout_ms, ..Self::default() }
     }
 
-    /// A producer begins, or begins anew: `known` if it says who it was. `fresh` is an id that was never used, if there is one.
+    /// Handles InitProducerId. `known` is the producer id and epoch that the client sent, and `fresh` an unused producer id, if available.
     pub(super) fn init(&mut self, timeout_ms: u32, known: Option<Who>, fresh: Option<u64>) -> Result<Step, Refusal> {
         if let Some(known) = known.filter(|known| *known != self.who) {
             return match self.state {
@@ -100,7 +99,7 @@ impl Transaction {
         match self.state {
             State::PrepareCommit | State::PrepareAbort => return Ok(Step::Wait),
             State::Ongoing => {
-                // Whoever has it open is fenced.
+                // Abort the open transaction and fence its producer.
                 self.end(false, (self.who.0, self.who.1.saturating_add(1)), known);
                 return Ok(Step::Wait);
             }
@@ -113,7 +112,7 @@ impl Transaction {
         Ok(Step::Is(self.who))
     }
 
-    /// Begins an epoch, of another id if this one has no more; false if that is not there.
+    /// Bumps the epoch, or switches to the id `fresh` if the epochs are exhausted. Returns `false` if `fresh` is needed but missing.
     fn next_epoch(&mut self, before: Option<Who>, fresh: Option<u64>) -> bool {
         let next = match (self.who.1 < EPOCH_MAX, fresh) {
             (true, _) => (self.who.0, self.who.1 + 1),
@@ -146,7 +145,7 @@ impl Transaction {
         }
     }
 
-    /// Partitions and groups come into the transaction; it begins with the first. Whether anything has changed.
+    /// Adds partitions and groups, starting a transaction if none is open. Returns whether anything changed.
     pub(super) fn add(&mut self, who: Who, partitions: &BTreeMap<Part, u64>, groups: &[String], now_ms: i64) -> Result<bool, Refusal> {
         self.check(who)?;
         if self.state.is_ending() {
@@ -157,7 +156,7 @@ impl Transaction {
             (self.state, self.began_ms, self.deadline_ms) = (State::Ongoing, now_ms, None);
             self.partitions.clear();
             self.groups.clear();
-            // An end that is asked for again is that of this one from here on.
+            // From here on, an EndTxn cannot be a retry for the previous transaction.
             self.before = None;
         } else if self.has(partitions, groups) {
             return Ok(false);
@@ -171,7 +170,7 @@ impl Transaction {
         partitions.keys().all(|part| self.partitions.contains_key(part)) && groups.iter().all(|group| self.groups.contains(group))
     }
 
-    /// Refuses what is not in the transaction that is open.
+    /// Verifies that the open transaction contains all these partitions and groups.
     pub(super) fn verify(&self, who: Who, partitions: &BTreeMap<Part, u64>, groups: &[String]) -> Result<(), Refusal> {
         self.check(who)?;
         match self.state {
@@ -181,7 +180,7 @@ impl Transaction {
         }
     }
 
-    /// The producer ends its transaction; `begins_epoch` in the second version of the protocol.
+    /// Handles EndTxn. `bumps_epoch` is set for protocol version 2.
     pub(super) fn ask_end(&mut self, who: Who, commit: bool, begins_epoch: bool, fresh: Option<u64>) -> Result<Step, Refusal> {
         if begins_epoch && self.before == Some(who) && self.state != State::Empty && self.state != State::Ongoing {
             return self.ask_again(commit);
@@ -202,7 +201,7 @@ impl Transaction {
             State::PrepareCommit | State::PrepareAbort if begins_epoch => return Err(Refusal::Concurrent),
             State::Empty if !begins_epoch => return Err(Refusal::State),
             _ if !begins_epoch => return self.ask_again(commit),
-            // Nothing was written: giving that up begins an epoch and nothing else.
+            // Aborting an empty transaction only bumps the epoch.
             _ if !commit => {
                 if !self.next_epoch(Some(who), fresh) {
                     return Ok(Step::NeedsId);
@@ -217,7 +216,7 @@ impl Transaction {
         Ok(Step::Wait)
     }
 
-    /// An end that was decided before is asked for again: it must be the same one.
+    /// Handles a retried EndTxn, which must request the outcome already decided.
     fn ask_again(&self, commit: bool) -> Result<Step, Refusal> {
         if matches!(self.state, State::PrepareCommit | State::CompleteCommit) != commit {
             return Err(Refusal::State);
@@ -225,8 +224,7 @@ impl Transaction {
         Ok(if self.state.is_ending() { Step::Wait } else { Step::Is(self.who) })
     }
 
-    /// Takes a number for a marker that ends what the producer has open in a partition, where its last one had the number `ended`: that is not a part of this transaction,
-    /// and never comes to be one.
+    /// Reserves a marker number for aborting a hanging transaction, whose records never become part of the current one. `ended` is the number of the producer's last completed transaction in the partition.
     pub(super) fn disown(&mut self, topic: &str, partition: u32, ended: u32) -> Result<u32, Refusal> {
         let is_open = self.state == State::Ongoing;
         if self.state.is_ending() {
@@ -239,19 +237,19 @@ impl Transaction {
         if number >= NUMBER_MAX {
             return Err(Refusal::Full);
         }
-        // One that is open elsewhere goes on with the next number, so that its markers come after this one if it comes to the partition yet.
+        // An ongoing transaction takes the next number, so that its marker follows this one if it adds the partition later.
         self.number = number + u32::from(is_open);
         Ok(number)
     }
 
-    /// It is open for too long, or its producer is to be fenced.
+    /// Aborts an ongoing transaction and fences its producer.
     pub(super) fn give_up(&mut self) {
         if self.state == State::Ongoing {
             self.end(false, (self.who.0, self.who.1.saturating_add(1)), None);
         }
     }
 
-    /// It has ended everywhere.
+    /// Completes the transaction after all its markers have been written.
     pub(super) fn complete(&mut self) {
         self.state = match self.state {
             State::PrepareCommit => State::CompleteCommit,
@@ -259,19 +257,19 @@ impl Transaction {
             other => other,
         };
         if self.ends_as.0 != self.who.0 {
-            // The next one is the first of another id.
+            // Numbering restarts with the new producer id.
             self.number = 0;
         }
         self.partitions.clear();
         self.groups.clear();
     }
 
-    /// About what its partitions and groups take in its record, in bytes.
+    /// Returns the estimated record size of the partitions and groups, in bytes.
     pub(super) fn record_bytes(&self) -> usize {
         record_bytes(self.partitions.keys(), &self.groups)
     }
 
-    /// About what it takes in memory.
+    /// Returns the estimated memory use, in bytes.
     pub(super) fn weigh(&self) -> usize {
         const TRANSACTION_BYTES: usize = 512;
         const PART_BYTES: usize = 96;
@@ -279,7 +277,7 @@ impl Transaction {
     }
 }
 
-/// About what partitions and groups take in a record, in bytes.
+/// Returns the estimated record size of the given partitions and groups, in bytes.
 pub(super) fn record_bytes<'a>(parts: impl IntoIterator<Item = &'a Part>, groups: impl IntoIterator<Item = &'a String>) -> usize {
     const NUMBERS_BYTES: usize = 32;
     let parts: usize = parts.into_iter().map(|part| part.topic.len() + NUMBERS_BYTES).sum();

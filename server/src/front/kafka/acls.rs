@@ -1,7 +1,6 @@
-//! Who may do what: DescribeAcls, CreateAcls and DeleteAcls (KIP-11, KIP-290).
+//! DescribeAcls, CreateAcls and DeleteAcls (KIP-11, KIP-290).
 //!
-//! ACLs are kept whether or not this node heeds them (`--authorize`), so that they can be there before it does. What could never fit a client here is refused:
-//! principals that are no users, hosts that are no addresses.
+//! ACLs are stored even without `--authorize`, so that they can be set up before enforcement. ACLs that could never match are rejected: principals that are not users and hosts that are not IP addresses.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -29,11 +28,11 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{AlterAcls, Done, Failure, Kind};
 use std::{collections::BTreeSet, rc::Rc};
 
-/// An ACL in an answer, in bytes: as a message and as its bytes.
+/// Estimated memory per ACL in a response, decoded plus encoded, in bytes.
 const ACL_BYTES: usize = 1536;
-/// Most filters of one request: each is held against all ACLs.
+/// Maximum filters per request; each is matched against all ACLs.
 const FILTERS_MAX: usize = 100;
-/// In a filter, whatever there is; as a pattern, what has to do with a name.
+/// Filter codes: `ANY` matches every value; the pattern type `MATCH` selects all patterns that apply to a name.
 const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
@@ -41,12 +40,12 @@ fn forbidden() -> Refused {
     refused(codes::CLUSTER_AUTHORIZATION_FAILED, "ACLs may not be looked after by this client")
 }
 
-/// What an answer takes, in bytes.
+/// Estimates the memory of a response, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
     front.core.catalog.borrow().acls().len() * ACL_BYTES
 }
 
-/// Which ACLs there are.
+/// Handles DescribeAcls.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeAclsRequest = decoded(request)?;
     let response = DescribeAclsResponse::default();
@@ -66,7 +65,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
     for acl in front.core.catalog.borrow().acls().iter().filter(|acl| filter.means(acl)) {
         let (resource, pattern) = (acl.resource.number(), acl.pattern.number());
-        // Those of one resource come behind each other.
+        // ACLs of the same resource are adjacent.
         let is_last = |last: &DescribeAclsResource| {
             (last.resource_type, &*last.resource_name, last.pattern_type) == (resource, acl.name.as_str(), pattern)
         };
@@ -81,7 +80,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     answered(request, &response.succeeded().with_resources(resources))
 }
 
-/// What is meant: by the numbers of resource, pattern, operation and permission, and by name, principal and host.
+/// Builds a filter from the codes of resource type, pattern, operation and permission, and from name, principal and host.
 fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [Option<StrBytes>; 3]) -> Result<Filter, Refused> {
     fn part<T>(number: i8, of: impl Fn(i8) -> Option<T>) -> Result<Option<T>, Refused> {
         if number == ANY {
@@ -106,7 +105,7 @@ fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [
     })
 }
 
-/// Adds ACLs. Those of one request that are in order are added in pieces; each is answered for itself.
+/// Handles CreateAcls. Valid ACLs are added in chunks, and each gets its own result.
 pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: CreateAclsRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::Alter);
@@ -148,12 +147,12 @@ async fn alter<R: Rt>(front: &Rc<Front<R>>, wanted: AlterAcls) -> Result<(), Fai
     done.map(drop)
 }
 
-/// Takes away what filters mean, one filter after the other.
+/// Handles DeleteAcls, applying the filters in order.
 pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DeleteAclsRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::Alter);
     look_elsewhere(front).await;
-    // What one filter means no other means any more: together they tell of each ACL once.
+    // Each deleted ACL is reported only for the first filter that matches it.
     let mut gone: BTreeSet<Acl> = BTreeSet::new();
     let mut results = Vec::with_capacity(asked.filters.len());
     for (number, asked) in asked.filters.into_iter().enumerate() {

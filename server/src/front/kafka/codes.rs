@@ -1,4 +1,4 @@
-//! Our failures as Kafka's error codes (`org.apache.kafka.common.protocol.Errors`): those that a client of today retries are ones after which it may.
+//! Maps failures to Kafka error codes (`org.apache.kafka.common.protocol.Errors`). A code that current clients retry is used only where a retry is safe.
 
 use crate::{
     coordinator::classic::Refused,
@@ -81,12 +81,12 @@ const UNSUPPORTED_ASSIGNOR: i16 = 112;
 pub(super) const STALE_MEMBER_EPOCH: i16 = 113;
 const INVALID_REGULAR_EXPRESSION: i16 = 128;
 
-/// Whether it says that the client does not know who leads, or in which epoch.
+/// Whether the code means that the client's leader or leader epoch is stale.
 pub(super) fn is_of_a_leader(code: i16) -> bool {
     [NOT_LEADER_OR_FOLLOWER, FENCED_LEADER_EPOCH].contains(&code)
 }
 
-/// What a client is told of a failure.
+/// Returns the error code for a failure.
 pub(super) fn of(failure: &Failure) -> i16 {
     match failure.code() {
         Code::Ok => NONE,
@@ -95,7 +95,7 @@ pub(super) fn of(failure: &Failure) -> i16 {
         Code::TooLarge => MESSAGE_TOO_LARGE,
         Code::UnknownTopic => UNKNOWN_TOPIC_OR_PARTITION,
         Code::TopicExists => TOPIC_ALREADY_EXISTS,
-        // Whoever leads may be new: a client asks who that is, and comes again.
+        // The leader may have changed: the client refreshes metadata and retries.
         Code::NotOwner | Code::Unavailable => NOT_LEADER_OR_FOLLOWER,
         Code::OffsetOutOfRange => OFFSET_OUT_OF_RANGE,
         Code::OutOfOrderSequence => OUT_OF_ORDER_SEQUENCE_NUMBER,
@@ -134,27 +134,26 @@ fn of_argument(argument: Argument) -> i16 {
     }
 }
 
-/// What a client is told of a failure by whoever looks after groups, or should.
+/// Returns the error code for a failed coordinator request.
 pub(super) fn of_coordinator(failure: &Failure) -> i16 {
     match failure.code() {
         Code::NotOwner => NOT_COORDINATOR,
-        // It asks anew who the coordinator is, and comes again, with what may have taken effect, too: Java's groups of KIP-848 end at REQUEST_TIMED_OUT, which Kafka's
-        // coordinators turn into this as well (CoordinatorOperationExceptionHelper).
+        // The client rediscovers the coordinator and retries. This includes unknown outcomes: Java's KIP-848 consumer treats REQUEST_TIMED_OUT as fatal, and Kafka maps it the same way (CoordinatorOperationExceptionHelper).
         Code::Unavailable | Code::Overloaded | Code::DiskFull | Code::Outdated | Code::MaybeDone => COORDINATOR_NOT_AVAILABLE,
         _ => of(failure),
     }
 }
 
-/// What a client is told of a failure by whoever changes the catalog, or should.
+/// Returns the error code for a failed catalog change.
 pub(super) fn of_controller(failure: &Failure) -> i16 {
     match failure.code() {
-        // It asks anew who the controller is, and comes again.
+        // The client rediscovers the controller and retries.
         Code::NotOwner | Code::Unavailable => NOT_CONTROLLER,
         _ => of(failure),
     }
 }
 
-/// What a producer is told of a transaction; `knows_fenced` if its version has a code for having been taken the place of.
+/// Returns the error code for a transaction error. `knows_fenced` is true if the request version supports `PRODUCER_FENCED`.
 pub(super) fn of_refusal(refusal: Refusal, knows_fenced: bool) -> i16 {
     match refusal {
         Refusal::Fenced if !knows_fenced => INVALID_PRODUCER_EPOCH,
@@ -162,7 +161,7 @@ pub(super) fn of_refusal(refusal: Refusal, knows_fenced: bool) -> i16 {
     }
 }
 
-/// What a member of one of Kafka's groups is told.
+/// Returns the error code for a group protocol error.
 pub(super) fn of_refused(refused: &Refused) -> i16 {
     match refused {
         Refused::GroupName => INVALID_GROUP_ID,
@@ -191,7 +190,7 @@ pub(super) fn record_errors(failure: &Failure) -> Vec<RecordError> {
     failure.bad_records.iter().map(error).collect()
 }
 
-/// What is told of it beside its code, for people.
+/// Returns the human-readable error message.
 pub(super) fn text(failure: &Failure) -> StrBytes {
     StrBytes::from_string(format!("{}: {}", failure.message, failure.advice))
 }
@@ -200,9 +199,9 @@ pub(super) fn text(failure: &Failure) -> StrBytes {
 mod tests {
     use super::*;
 
-    /// What passes by itself is told so that members and producers come again: by no code at which some client ends.
+    /// Transient failures map only to codes that no client treats as fatal.
     #[test]
-    fn what_passes_is_asked_of_a_coordinator_again() {
+    fn transient_coordinator_failures_are_retriable() {
         for code in [Code::NotOwner, Code::Unavailable, Code::Overloaded, Code::DiskFull, Code::Outdated, Code::MaybeDone] {
             let told = of_coordinator(&Failure::new(code, "it passes", "come again"));
             assert!(

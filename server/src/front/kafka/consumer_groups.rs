@@ -1,6 +1,6 @@
-//! Consumer groups of Kafka's newer sort (KIP-848): ConsumerGroupHeartbeat, ConsumerGroupDescribe.
+//! ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848).
 //!
-//! Partitions are named by their topics' ids; those that are none of this cluster's are left out.
+//! Partitions are identified by topic id; ids from other clusters are ignored.
 
 use super::{
     super::{Front, conn::Conn},
@@ -25,13 +25,13 @@ use kafka_protocol::messages::{
 use millpond_runtime::Rt;
 use std::{collections::BTreeSet, rc::Rc};
 
-/// Whose members are described: those of this sort.
+/// Member type code of KIP-848 consumers.
 const MEMBER_TYPE: i8 = 1;
 
-/// A partition in an assignment, in bytes: as a message and as its bytes.
+/// Estimated memory per assigned partition, decoded plus encoded, in bytes.
 const SLOT_BYTES: usize = 24;
 
-/// What an answer takes, in bytes: an assignment may be all that the largest group has.
+/// Estimates the memory of a response, in bytes. An assignment may cover all partitions of the largest group.
 pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     if request.api.key == versions::CONSUMER_GROUP_HEARTBEAT.key {
         return front.core.largest_group_here().min(front.core.catalog.borrow().partitions()) * SLOT_BYTES;
@@ -39,7 +39,7 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     group_admin::weigh_groups(front, decoded::<ConsumerGroupDescribeRequest>(request).map_or(0, |asked| asked.group_ids.len()))
 }
 
-/// A member lives, joins or leaves.
+/// Handles ConsumerGroupHeartbeat, by which a member joins, stays alive or leaves.
 pub(super) async fn heartbeat<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: ConsumerGroupHeartbeatRequest = decoded(request)?;
     let member = asked.member_id.clone();
@@ -50,7 +50,7 @@ pub(super) async fn heartbeat<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reque
         Some(codes::GROUP_AUTHORIZATION_FAILED)
     };
     let may_not = match may_not {
-        // Only who joins adds much to a group.
+        // Only a join adds significant state to a group.
         None if asked.member_epoch == 0 => groups::check_share(front, conn, &asked.group_id).await.err(),
         may_not => may_not,
     };
@@ -93,7 +93,7 @@ fn slots<R: Rt>(front: &Front<R>, topics: &[Owned]) -> BTreeSet<Slot> {
     slots.collect()
 }
 
-/// What a member is assigned. A pattern may match topics that the client may not see: they are left out.
+/// Encodes a member's assignment, omitting topics that matched its pattern but that the client may not describe.
 fn assignment<R: Rt>(front: &Front<R>, conn: &Conn<R>, assigned: &BTreeSet<Slot>) -> Assignment {
     let sees = |number: u64| {
         let name = front.core.catalog.borrow().topic_by_id(number).map(|topic| topic.name.clone());
@@ -109,7 +109,7 @@ fn partitions(ours: Vec<u32>) -> Vec<i32> {
     ours.into_iter().map(|partition| partition as i32).collect()
 }
 
-/// Groups with their members, epochs, and what these own and are meant to own.
+/// Handles ConsumerGroupDescribe: members, epochs, and current and target assignments.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: ConsumerGroupDescribeRequest = decoded(request)?;
     let mut groups = Vec::with_capacity(asked.group_ids.len());
@@ -123,7 +123,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
         let described = match front.core.described_consumer(name.to_string()).await {
             Err(failure) => group.with_error_code(codes::of_coordinator(&failure)).with_error_message(Some(codes::text(&failure))),
             Ok(None) => group.with_error_code(codes::GROUP_ID_NOT_FOUND).with_error_message(Some(text("it has no members of this sort"))),
-            // Whose members read what the client may not see is not told of.
+            // Reject the group if its members use topics that the client may not describe.
             Ok(Some(Described { members, .. })) if !sees(front, conn, &members) => group.with_error_code(codes::TOPIC_AUTHORIZATION_FAILED),
             Ok(Some(Described { state: is, epoch, assignor, members })) => group
                 .with_group_state(text(state(is)))

@@ -1,4 +1,4 @@
-//! Epochs of leaders (KIP-320), which are the terms in which they lead; and OffsetForLeaderEpoch: where one has ended.
+//! Leader epochs (KIP-320), which are Raft terms, and OffsetForLeaderEpoch.
 
 use super::{
     super::{Front, conn::Conn},
@@ -17,20 +17,20 @@ use kafka_protocol::messages::{
 use millpond_runtime::Rt;
 use std::rc::Rc;
 
-/// What stands for an epoch that is not known.
+/// Wire value of an unknown epoch.
 const UNKNOWN: i32 = -1;
 
-/// An epoch that a client says, if it does.
+/// Parses an epoch from a request; negative means none.
 pub(super) fn said(epoch: i32) -> Option<i32> {
     Some(epoch).filter(|epoch| *epoch >= 0)
 }
 
-/// An epoch as a client is told.
+/// Encodes an epoch for a response.
 pub(super) fn told(epoch: Option<i32>) -> i32 {
     epoch.unwrap_or(UNKNOWN)
 }
 
-/// Where epochs have ended, as their partitions' leader knows it.
+/// Handles OffsetForLeaderEpoch.
 pub(super) async fn ends<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let mut asked: OffsetForLeaderEpochRequest = decoded(request)?;
     let denied = front.withhold(conn, (Operation::Describe, ResourceType::Topic), &mut asked.topics, |topic| &topic.topic);
@@ -47,7 +47,7 @@ pub(super) async fn ends<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         match found.next() {
             Some(Ok(Some(end))) => answer.with_leader_epoch(end.epoch).with_end_offset(end.end_offset as i64),
             Some(Err(failure)) => answer.with_error_code(codes::of(&failure)),
-            // All epochs here are earlier than the one that was asked for.
+            // The log has no end offset for the requested epoch.
             Some(Ok(None)) | None => answer,
         }
     };

@@ -1,7 +1,6 @@
-//! Fetch: what is asked for each time, or what a session has ([`super::sessions`]).
+//! Fetch, either full or incremental within a session ([`super::sessions`]).
 //!
-//! A client that says where it stands (`client.rack`) reads from a replica in its rack, if there is one (KIP-392): the leader names it instead of giving
-//! records, and a node of that rack answers as any of the replicas.
+//! A client that sets `client.rack` reads from a replica in its rack if there is one (KIP-392). The leader returns that replica instead of records, and nodes in the rack serve the fetch even as followers.
 
 use super::{
     super::{Front, conn::Conn, requests},
@@ -24,10 +23,10 @@ use millpond_runtime::{NodeId, Offset, Rt};
 use millpond_wire::messages::{self, Fetch};
 use std::{collections::BTreeSet, rc::Rc};
 
-/// The least that a partition takes in a request, in bytes.
+/// Minimum encoded size of a partition in a request, in bytes.
 const ASKED_BYTES_MIN: usize = 16;
 
-/// What the partitions of a request take while it is carried out, in bytes, those of its session among them.
+/// Estimates the memory of a request's partitions, including those of its session, in bytes.
 pub(super) fn weigh<R: Rt>(conn: &Conn<R>, request: &Request) -> usize {
     let kept = conn.session.borrow().as_ref().map_or(0, Session::len);
     (request.body.len() / ASKED_BYTES_MIN + kept) * PARTITION_BYTES
@@ -35,13 +34,13 @@ pub(super) fn weigh<R: Rt>(conn: &Conn<R>, request: &Request) -> usize {
 
 /// A partition that is to be read.
 struct Wanted {
-    /// Its place in the session, if there is one.
+    /// Position in the session's read order, if there is a session.
     turn: Turn,
     topic: Named,
     at: FetchPartition,
 }
 
-/// All that a request says.
+/// Returns the partitions listed in a request.
 fn said<R: Rt>(front: &Front<R>, asked: &FetchRequest) -> Vec<Wanted> {
     let mut all = Vec::new();
     for topic in asked.topics.iter() {
@@ -51,7 +50,7 @@ fn said<R: Rt>(front: &Front<R>, asked: &FetchRequest) -> Vec<Wanted> {
     all
 }
 
-/// All that is in a session.
+/// Returns the partitions of a session.
 fn kept<R: Rt>(front: &Front<R>, session: &Session) -> Vec<Wanted> {
     let mut all: Vec<Wanted> = Vec::with_capacity(session.len());
     for (turn, topic, at) in session.row() {
@@ -61,13 +60,13 @@ fn kept<R: Rt>(front: &Front<R>, session: &Session) -> Vec<Wanted> {
     all
 }
 
-/// Topics that are not any more what they were when their names were looked up: another one may have come in their place while the answer waited for records.
+/// Returns the topics whose ids no longer resolve as before. A topic may be recreated while a fetch waits.
 fn gone<R: Rt>(front: &Front<R>, wanted: &[Wanted]) -> BTreeSet<TopicKey> {
     let topics = wanted.chunk_by(|a, b| a.topic.key == b.topic.key).map(|same| &same[0].topic);
     topics.filter(|topic| !topic.is_still(front)).map(|topic| topic.key.clone()).collect()
 }
 
-/// As our own protocol asks, but for what is to be read elsewhere.
+/// Builds the native fetch, omitting partitions that are redirected or rejected.
 fn ours(asked: &FetchRequest, wanted: &[Wanted], any_replica: bool, elsewhere: &[Option<NodeId>], denied: &BTreeSet<String>) -> Fetch {
     let mut elsewhere = elsewhere.iter();
     let one = |wanted: &Wanted| messages::FetchPartition {
@@ -94,7 +93,7 @@ fn ours(asked: &FetchRequest, wanted: &[Wanted], any_replica: bool, elsewhere: &
     }
 }
 
-/// Where a client that stands elsewhere is to read what this node leads, partition by partition in their order.
+/// Returns the preferred read replica in the client's rack for each partition, in order.
 async fn nearer<R: Rt>(front: &Rc<Front<R>>, rack: &str, wanted: &[Wanted]) -> Vec<Option<NodeId>> {
     let partitions: Vec<_> =
         wanted.iter().map(|wanted| (wanted.topic.name(), number(wanted.at.partition), Offset(position(&wanted.at)))).collect();
@@ -106,12 +105,12 @@ fn position(asked: &FetchPartition) -> u64 {
     u64::try_from(asked.fetch_offset).unwrap_or(u64::MAX)
 }
 
-/// A partition's number; what is below zero is as unknown as what is beyond the last one.
+/// Converts a partition index; a negative one maps to an unknown partition.
 fn number(partition: i32) -> u32 {
     u32::try_from(partition).unwrap_or(u32::MAX)
 }
 
-/// Carries it out.
+/// Handles Fetch.
 pub(super) async fn carry_out<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Conn<R>,
@@ -120,7 +119,7 @@ pub(super) async fn carry_out<R: Rt>(
 ) -> Result<Reply, WireError> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     let asked = FetchRequest::read(request.body, version)?;
-    // Neither 0 nor below, and not easily another one's.
+    // Session ids are positive and random, so collisions are unlikely.
     let id = ((front.core.rt.rand() >> 33) as i32).max(1);
     let plan = sessions::plan(&mut conn.session.borrow_mut(), &front.sessions, id, &asked);
     let (mut session, says_all) = match plan {
@@ -207,8 +206,9 @@ fn is_behind(result: &messages::FetchedPartition, asked: &FetchPartition) -> boo
     result.failure.is_none() && result.diverging.is_none() && position(asked) > result.end_offset
 }
 
-/// What a reader is told of a failure. An epoch that is not known here may be that of a topic that was there before: Java would ask by it again and again, since it looks at the
-/// metadata only when another node leads.
+/// Maps a fetch failure to its error code.
+///
+/// An unknown epoch may belong to a deleted topic of the same name. The Java client would retry it forever, because it refreshes metadata only on a leader change.
 fn code_of(failure: &messages::Failure) -> i16 {
     match failure.code() {
         messages::Code::LeaderUnknown => codes::NOT_LEADER_OR_FOLLOWER,
@@ -216,7 +216,7 @@ fn code_of(failure: &messages::Failure) -> i16 {
     }
 }
 
-/// Which transactions were given up that a client must leave out.
+/// Returns the aborted transactions that the client must skip.
 fn aborted(result: Option<&messages::FetchedPartition>) -> Vec<AbortedTransaction> {
     let told = |aborted: &messages::AbortedTransaction| AbortedTransaction {
         producer_id: aborted.producer_id as i64,
@@ -225,7 +225,7 @@ fn aborted(result: Option<&messages::FetchedPartition>) -> Vec<AbortedTransactio
     result.map_or_else(Vec::new, |result| result.aborted.iter().map(told).collect())
 }
 
-/// The next batches, so many bytes of them.
+/// Takes the next batches, `bytes` bytes in total.
 fn take_batches(batches: &mut impl Iterator<Item = Bytes>, bytes: usize) -> Vec<Bytes> {
     let (mut taken, mut left) = (Vec::new(), bytes);
     while left > 0

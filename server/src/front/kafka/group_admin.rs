@@ -1,6 +1,6 @@
-//! What operators ask of groups: DescribeGroups, ListGroups, DeleteGroups.
+//! DescribeGroups, ListGroups and DeleteGroups.
 //!
-//! Groups of our own clients, and those of Kafka's newer sort, are told in the same way: as if their members had been given what they read by a leader.
+//! Native and KIP-848 groups are described as if they were classic groups with leader-assigned partitions.
 
 use super::{
     super::{
@@ -29,10 +29,10 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{Code, DeleteGroup, DescribeGroupReply, Failure, GroupListing, MemberInfo};
 use std::rc::Rc;
 
-/// What Kafka calls groups that consume.
+/// Kafka's protocol type of consumer groups.
 const CONSUMER: &str = "consumer";
 
-/// As Kafka's tools call what a group does.
+/// Maps a group state to Kafka's name for it.
 pub(super) fn state(ours: &str) -> &'static str {
     match ours {
         "stable" => "Stable",
@@ -43,7 +43,7 @@ pub(super) fn state(ours: &str) -> &'static str {
     }
 }
 
-/// What an answer takes, in bytes: each group that is asked for may be the largest, and a list has all of them.
+/// Estimates the memory of a response, in bytes. Any requested group may be the largest, and a listing has all groups.
 pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     let core = &front.core;
     if request.api.key == versions::LIST_GROUPS.key {
@@ -53,12 +53,12 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     weigh_groups(front, asked)
 }
 
-/// What so many groups take with their members.
+/// Estimates the memory for describing `groups` groups with their members, in bytes.
 pub(super) fn weigh_groups<R: Rt>(front: &Front<R>, groups: usize) -> usize {
     groups * (GROUP_BYTES + front.core.largest_group_here() * POSITION_BYTES)
 }
 
-/// Groups with their members.
+/// Handles DescribeGroups.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let asked: DescribeGroupsRequest = decoded(request)?;
@@ -79,7 +79,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
                 if version >= 6 { dead.with_error_code(codes::of(&failure)).with_error_message(Some(codes::text(&failure))) } else { dead }
             }
             Err(failure) => group.with_error_code(codes::of_coordinator(&failure)),
-            // Whoever asks for the same one many times, or for too many large ones, asks again for fewer.
+            // Too many large or repeated groups: the client must request fewer.
             Ok(found) if !room.take(found.members.iter().map(bytes).sum()) => group.with_error_code(codes::INVALID_REQUEST),
             Ok(found) => group
                 .with_group_state(text(state(found.state)))
@@ -119,7 +119,7 @@ async fn find<R: Rt>(front: &Rc<Front<R>>, name: &str) -> Result<Described, Fail
     Ok(Described { state, generation: 0, protocol_type: CONSUMER.into(), protocol: String::new(), members })
 }
 
-/// About what a member takes in an answer: as a message and as its bytes.
+/// Estimates a member's memory in a response, decoded plus encoded, in bytes.
 fn bytes(m: &DescribedMember) -> usize {
     GROUP_BYTES + 2 * (m.metadata.len() + m.assignment.len())
 }
@@ -134,7 +134,7 @@ fn member(version: i16, m: DescribedMember) -> DescribedGroupMember {
         .with_member_assignment(m.assignment)
 }
 
-/// The groups that this node looks after; a client asks all nodes.
+/// Handles ListGroups for the groups that this node coordinates; clients query every node.
 pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let asked: ListGroupsRequest = decoded(request)?;
@@ -157,7 +157,7 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
     answered(request, &ListGroupsResponse::default().with_groups(listed.collect()))
 }
 
-/// Deletes groups without members, with their positions.
+/// Handles DeleteGroups: deletes empty groups and their committed offsets.
 pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DeleteGroupsRequest = decoded(request)?;
     let mut results = Vec::with_capacity(asked.groups_names.len());

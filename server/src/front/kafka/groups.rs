@@ -1,6 +1,6 @@
 //! Classic consumer groups: FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 //!
-//! A group is looked after by the node that leads its partition of `__consumer_offsets`; any other says that it does not, and the client asks anew who does.
+//! A group's coordinator is the leader of its partition of `__consumer_offsets`. Other nodes return `NOT_COORDINATOR`, and the client rediscovers it.
 
 use super::{
     super::{Front, conn::Conn},
@@ -28,13 +28,13 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::Failure;
 use std::rc::Rc;
 
-/// What a key of FindCoordinator names.
+/// Key types of FindCoordinator.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// From this version on a member is told its id first, and joins by that (KIP-394).
+/// First version in which a new member must rejoin with an assigned member id (KIP-394).
 const NAMED_FIRST_SINCE: i16 = 4;
-/// From this version on a leader can be told that it need not share out (KIP-814).
+/// First version in which the group leader can skip the assignment (KIP-814).
 const MAY_SKIP_SINCE: i16 = 9;
 
 pub(super) fn text(string: &str) -> StrBytes {
@@ -49,12 +49,12 @@ pub(super) fn owned(string: Option<&StrBytes>) -> Option<String> {
     string.map(ToString::to_string)
 }
 
-/// Whether a client may be a member of a group, or keep its positions.
+/// Whether a client may join a group or commit its offsets.
 pub(super) fn may_read<R: Rt>(front: &Front<R>, conn: &Conn<R>, group: &str) -> bool {
     front.may(conn, Operation::Read, ResourceType::Group, group)
 }
 
-/// What came of a request, with its error.
+/// Flattens a coordinator result, mapping both kinds of error to Kafka codes.
 pub(super) fn outcome<T>(answered: Result<Result<T, Refused>, Failure>) -> Result<T, i16> {
     match answered {
         Ok(Ok(done)) => Ok(done),
@@ -63,7 +63,7 @@ pub(super) fn outcome<T>(answered: Result<Result<T, Refused>, Failure>) -> Resul
     }
 }
 
-/// Who looks after groups, and after transactions: the same nodes, by the names of either.
+/// Handles FindCoordinator. Group ids and transactional ids map to coordinators in the same way.
 pub(super) fn find<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: FindCoordinatorRequest = decoded(request)?;
     let find = |key: &StrBytes| {
@@ -100,12 +100,12 @@ fn coordinator_of<R: Rt>(front: &Front<R>, group: &str) -> Result<Broker, i16> {
     brokers(front).into_iter().find(|broker| broker.node_id == broker_id(node)).ok_or(codes::COORDINATOR_NOT_AVAILABLE)
 }
 
-/// [`Front::check_share`] for Kafka's protocol.
+/// Runs [`Frontend::check_share`] and maps its error to a Kafka code.
 pub(super) async fn check_share<R: Rt>(front: &Front<R>, conn: &Conn<R>, group: &str) -> Result<(), i16> {
     outcome(front.check_share(conn, group).await)
 }
 
-/// A member joins the next generation of its group.
+/// Handles JoinGroup.
 pub(super) async fn join<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Conn<R>,
@@ -139,7 +139,7 @@ pub(super) async fn join<R: Rt>(
         (Err(code), asked.member_id)
     } else if front.core.requests.may_wait(working) {
         match front.core.join_group(join).await {
-            // Whoever has no name yet is told it together with the refusal.
+            // A new member receives its id with this error.
             Ok(Err(Refused::NameGiven { member })) => (Err(codes::MEMBER_ID_REQUIRED), text(&member)),
             other => (outcome(other), asked.member_id),
         }
@@ -174,7 +174,7 @@ pub(super) async fn join<R: Rt>(
     answered(request, &response)
 }
 
-/// A member asks for its part; the leader shares out.
+/// Handles SyncGroup: the group leader sends the assignments and each member receives its own.
 pub(super) async fn sync<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Conn<R>,
@@ -207,7 +207,7 @@ pub(super) async fn sync<R: Rt>(
     answered(request, &response)
 }
 
-/// A member lives.
+/// Handles Heartbeat.
 pub(super) async fn heartbeat<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: HeartbeatRequest = decoded(request)?;
     let speaker = speaker(&asked.group_id, &asked.member_id, asked.group_instance_id.as_ref(), asked.generation_id);
@@ -219,7 +219,7 @@ pub(super) async fn heartbeat<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reque
     answered(request, &HeartbeatResponse::default().with_error_code(code))
 }
 
-/// Members leave: the one that says so, or from version 3 on any that are named.
+/// Handles LeaveGroup for the sender or, from version 3, for the listed members.
 pub(super) async fn leave<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let asked: LeaveGroupRequest = decoded(request)?;
@@ -254,7 +254,7 @@ pub(super) async fn leave<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
     answered(request, &response)
 }
 
-/// Who speaks, after joining.
+/// Builds the member identity of a request.
 pub(super) fn speaker(group: &str, member: &str, instance: Option<&StrBytes>, generation: i32) -> Speaker {
     Speaker { group: group.to_owned(), member: member.to_owned(), instance: owned(instance), generation }
 }

@@ -1,4 +1,4 @@
-//! Whom a client should ask that has asked the wrong node (KIP-951).
+//! Leader hints for clients that contacted the wrong node (KIP-951).
 
 use super::{
     super::Front,
@@ -10,7 +10,7 @@ use millpond_log::epoch_of;
 use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
-/// The leaders that one answer names.
+/// Collects the leaders hinted at in one response.
 pub(super) struct Leaders<'a, R: Rt> {
     front: &'a Front<R>,
     named: BTreeSet<i32>,
@@ -21,7 +21,7 @@ impl<'a, R: Rt> Leaders<'a, R> {
         Self { front, named: BTreeSet::new() }
     }
 
-    /// Who leads a partition and in which epoch, if the code says that the client does not know it, and if that is known here for certain.
+    /// Returns a partition's leader and epoch if the error calls for a hint and both are known.
     pub(super) fn name(&mut self, error_code: i16, topic: &str, partition: i32) -> CurrentLeader {
         if !codes::is_of_a_leader(error_code) {
             return CurrentLeader::UNKNOWN;
@@ -38,7 +38,7 @@ impl<'a, R: Rt> Leaders<'a, R> {
         }
     }
 
-    /// Where those live that were named.
+    /// Returns the endpoints of the hinted leaders.
     pub(super) fn endpoints(self) -> Vec<NodeEndpoint> {
         if self.named.is_empty() {
             return Vec::new();

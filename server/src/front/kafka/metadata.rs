@@ -1,7 +1,6 @@
-//! Metadata: nodes are brokers, at the port of all their cores. Topics that are not there are created if the client asks for that, unless
-//! `--auto-create-topics-enable` is false.
+//! Metadata. Each node is one broker at its shared port. Missing topics are created on request unless `--auto-create-topics-enable` is false.
 //!
-//! A leader is told with its epoch, which is the term in which it leads; -1 if that is not known here, which clients take for a server that does not know them.
+//! A leader's epoch is its Raft term, or -1 if unknown, which clients treat as a broker without epoch support.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -23,13 +22,13 @@ use millpond_wire::messages::{CreateTopic, Failure};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 use uuid::Uuid;
 
-/// How long one tries to make a topic that is asked for.
+/// Timeout for auto-creating a topic.
 const MAKE_MAX: Duration = Duration::from_secs(2);
-/// A topic in an answer, and one of its partitions, in bytes: as a message and as its bytes.
+/// Estimated response memory per topic and per partition, decoded plus encoded, in bytes.
 const TOPIC_BYTES: usize = 1024;
 const PARTITION_BYTES: usize = 320;
 
-/// What an answer takes, in bytes: whatever is asked for, it is not more than everything, and the names themselves.
+/// Estimates the memory of a response from the requested topics, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     let catalog = front.core.catalog.borrow();
     let asked = MetadataRequest::read(request.body.clone(), request.header.version).ok().and_then(|asked| asked.topics);
@@ -43,7 +42,7 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     topics * TOPIC_BYTES + partitions * PARTITION_BYTES
 }
 
-/// Carries it out.
+/// Handles Metadata.
 pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     let asked = MetadataRequest::read(request.body.clone(), version)?;
@@ -52,7 +51,7 @@ pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reque
     let topics = match &asked.topics {
         Some(wanted) => {
             let is_strange = |name: &StrBytes| front.core.catalog.borrow().topic(name).is_none();
-            // Only what the client may see takes time, so that the time of an answer says nothing of hidden topics.
+            // Wait only for authorized topics, so that the response time reveals nothing about others.
             if wanted.iter().any(|one| one.name.as_ref().is_some_and(|name| may(name) && is_strange(name))) {
                 look_elsewhere(front).await;
             }
@@ -113,7 +112,7 @@ pub(super) fn cluster_operations<R: Rt>(front: &Front<R>, conn: &Conn<R>, includ
     }
 }
 
-/// Hears of the leaders of some topics that may not be known here.
+/// Refreshes possibly stale leaders of the topics' partitions.
 pub(super) async fn learn<R: Rt>(front: &Front<R>, topics: impl IntoIterator<Item = impl AsRef<str>>) {
     let replicated = |p: &Ours| p.replicas.is_some().then(|| (p.group, p.nodes()));
     let mut groups = BTreeMap::new();
@@ -124,12 +123,12 @@ pub(super) async fn learn<R: Rt>(front: &Front<R>, topics: impl IntoIterator<Ite
     front.core.learn_leaders(groups).await;
 }
 
-/// A node as a broker. Ids of nodes are small: they are counted.
+/// Converts a node id to a broker id. Node ids are sequential, so they fit.
 pub(super) fn broker_id(node: u64) -> i32 {
     i32::try_from(node).unwrap_or(i32::MAX)
 }
 
-/// The nodes of brokers. An id that no broker can have is that of no node.
+/// Converts broker ids to node ids. A negative id becomes 0, which no node has.
 pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<u64> {
     brokers.iter().map(|broker| u64::try_from(broker.0).unwrap_or(0)).collect()
 }
@@ -172,7 +171,7 @@ pub(super) async fn named<R: Rt>(front: &Rc<Front<R>>, name: &str, create: bool)
 async fn create_named<R: Rt>(front: &Rc<Front<R>>, name: &str) -> Result<(), Failure> {
     let request = CreateTopic { name: name.to_owned(), if_not_exists: true, ..CreateTopic::default() };
     topics::create_topic(front, request, MAKE_MAX).await?;
-    // It may have been made elsewhere. If that is not known here in time, the client asks again.
+    // Another node may have created the topic. If the local catalog does not catch up in time, the client retries.
     look_elsewhere(front).await;
     Ok(())
 }
@@ -198,8 +197,9 @@ pub(super) fn missing(name: &str, error_code: i16) -> Topic {
     }
 }
 
-/// What a topic is called by its id: that of the cluster, and the number that the catalog gave it, which is never 0 and never given again. So topics of one name that
-/// come one after the other have different ids, in this cluster and in others.
+/// Builds a Kafka topic id from the cluster id and the catalog's topic number, which is never 0 or reused.
+///
+/// A recreated topic therefore gets a new id, and ids differ between clusters.
 pub(super) fn topic_id<R: Rt>(front: &Front<R>, number: u64) -> TopicId {
     let mut id = [0; 16];
     id[..8].copy_from_slice(&front.core.identity.cluster_id.to_be_bytes());
@@ -207,12 +207,12 @@ pub(super) fn topic_id<R: Rt>(front: &Front<R>, number: u64) -> TopicId {
     TopicId(id)
 }
 
-/// The same in the form that the crate has for it.
+/// Converts a topic id to the type that `kafka_protocol` uses.
 pub(super) fn uuid(id: TopicId) -> Uuid {
     Uuid::from_bytes(id.0)
 }
 
-/// The number of a topic; nothing if it is none of this cluster's.
+/// Returns the catalog's number for a topic id; `None` if the id is from another cluster.
 pub(super) fn topic_number<R: Rt>(front: &Front<R>, id: TopicId) -> Option<u64> {
     let number = u64::from_be_bytes(id.0[8..].try_into().expect("eight bytes"));
     Some(number).filter(|number| topic_id(front, *number) == id)

@@ -1,14 +1,18 @@
-//! Kafka's protocol at the front: frames to appends and deferred requests, deferred requests to answers.
+//! The Kafka protocol frontend: turns frames into appends and deferred requests, and executes those requests.
 //!
-//! All it does it does on the same partitions, with the same calls and within the same bounds as the native protocol: a record that one has written the other
-//! reads. A node is a broker, whichever of its cores a client is connected to; what another core owns costs a hop.
+//! It uses the same partitions, calls and limits as the native protocol, so each reads what the other wrote. A node is one broker regardless of the core a client connects to; requests for other cores are forwarded.
 //!
-//! Answers come in the order of the requests. A batch that is not to be acknowledged has no answer; if it fails, the connection ends. So it does after bytes that
-//! are no request, and after a version of an API that is not advertised, but for ApiVersions, whose answer says which ones are (KIP-511).
+//! Responses are sent in request order. A produce with `acks=0` has no response, and its failure closes the connection. So does a malformed request or an unadvertised API version, except that ApiVersions responds with the supported versions (KIP-511).
 //!
-//! In reading order: [`codes`] errors · [`named`] topics of requests, [`leaders`] whom to ask instead · [`produce`] · [`fetch`], over [`sessions`] · [`metadata`] · [`groups`], [`consumer_groups`], [`positions`] and
-//! [`group_admin`] consumer groups · [`transactions`] ·
-//! [`offsets`], [`epochs`], [`topics`], [`partitions`], [`settings`], [`node_settings`], [`replicas`], [`quotas`], [`users`], [`acls`] and [`telemetry`] what is asked less often · [`room`] how much one request may ask for.
+//! - [`codes`]: error codes
+//! - [`topic_ref`]: topics referenced by name or id
+//! - [`leaders`]: leader hints
+//! - [`produce`], [`fetch`], [`sessions`], [`metadata`]: the data path
+//! - [`groups`], [`consumer_groups`], [`committed_offsets`], [`group_admin`]: consumer groups
+//! - [`transactions`]: transactions
+//! - [`offsets`], [`epochs`]: offset lookups
+//! - [`topics`], [`partitions`], [`settings`], [`node_settings`], [`replicas`], [`quotas`], [`users`], [`acls`], [`telemetry`]: administration
+//! - [`limits`]: per-request limits
 
 mod acls;
 pub(super) mod codes;
@@ -57,7 +61,7 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use millpond_runtime::{Nanos, Rt};
 use std::rc::Rc;
 
-/// What is advertised, and answered.
+/// The advertised and supported APIs.
 const APIS: &[Api] = &[
     versions::PRODUCE,
     versions::FETCH,
@@ -112,44 +116,44 @@ const APIS: &[Api] = &[
     versions::LIST_CONFIG_RESOURCES,
     versions::DESCRIBE_TOPIC_PARTITIONS,
 ];
-/// The shortest request, in bytes, its length not counted: a header without a client's name.
+/// Minimum request size, in bytes, excluding the length prefix: a header without a client id.
 pub(super) const REQUEST_BYTES_MIN: u32 = 8;
 
 /// Why a connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Closed {
-    /// It does not speak the protocol.
+    /// A protocol violation.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// A request whose body is not sound.
+    /// A malformed request body.
     #[error("{name} in version {version}: {error}")]
     Request {
         /// The API.
         name: &'static str,
         /// Its version.
         version: i16,
-        /// What is wrong with it.
+        /// The decoding error.
         error: WireError,
     },
-    /// It wants something before it has said who it is.
+    /// A request was sent before the required authentication.
     #[error("{0} was asked for by somebody who has not shown who it is")]
     Stranger(&'static str),
-    /// An API that is known and not answered here.
+    /// A known but unsupported API.
     #[error("{0} was asked for, which is not advertised")]
     Unadvertised(&'static str),
-    /// A batch for which there is no answer to tell it in.
+    /// A batch with `acks=0` failed, so no response can carry the error.
     #[error("a batch that was not to be acknowledged is refused: {0}")]
     Unacknowledged(String),
 }
 
-/// An answer.
+/// An encoded response.
 pub(super) struct Reply {
     /// The frame.
     pub(super) pieces: Vec<Bytes>,
-    /// The memory of the records in it, and their bytes.
+    /// Memory permit for the records in the response, whose size is `record_bytes`.
     pub(super) memory: Option<Held>,
     pub(super) record_bytes: usize,
-    /// There was nothing to read and no memory to wait with.
+    /// Whether a fetch returned empty because there was no memory to wait with.
     pub(super) hurried: bool,
 }
 
@@ -164,22 +168,22 @@ pub(super) fn is_known(key: u8) -> bool {
     versions::api(i16::from(key)).is_ok()
 }
 
-/// Whether a request may wait for long, and nothing is lost if it is given up meanwhile.
+/// Whether a request can wait long and is safe to cancel.
 pub(super) fn waits(request: &Request) -> bool {
     [versions::FETCH.key, versions::JOIN_GROUP.key, versions::SYNC_GROUP.key, versions::SASL_AUTHENTICATE.key].contains(&request.api.key)
 }
 
-/// The body of a request.
+/// Decodes the body of a request.
 fn decoded<T: Decodable>(request: &Request) -> Result<T, WireError> {
     guard::decode_guarded(request.api.key, request.header.version, &mut request.body.clone())
 }
 
-/// The frame of its answer.
+/// Encodes the response frame for a request.
 fn answered(request: &Request, body: &impl Encodable) -> Result<Vec<Bytes>, WireError> {
     guard::answer(request.api, request.header.version, request.header.correlation_id, body)
 }
 
-/// Takes the frame at the front of the buffer, if it is whole. Whether it was.
+/// Handles the first frame in the buffer. Returns false if it is incomplete.
 pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &mut Intake, now: Nanos) -> Result<bool, Closed> {
     let Some(frame) = frame::take(&mut intake.buf, front.frame_bytes_max_of(conn))? else { return Ok(false) };
     let request = Request::read(frame)?;
@@ -216,21 +220,21 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake
     } else {
         None
     };
-    // Copied, so that it does not keep the buffer that it came in.
+    // Copy, to avoid pinning the receive buffer.
     let header = crate::kafka::wire::RequestHeader { client_id: None, ..request.header };
     let request = Request { body: Bytes::copy_from_slice(&request.body), header, ..request };
     conn.push(Answer::Deferred { asked: Asked::Kafka(Box::new(request)), began: now, held });
     Ok(true)
 }
 
-/// Queues an answer that is made.
+/// Queues an encoded response.
 fn ready<R: Rt>(conn: &Conn<R>, api: &'static Api, began: Nanos, pieces: &[Bytes]) {
     let mut frame = BytesMut::new();
     pieces.iter().for_each(|piece| frame.extend_from_slice(piece));
     conn.push(Answer::Ready { kind: RequestKind::Kafka(api), began, frame: frame.freeze() });
 }
 
-/// Every request says what the client calls itself; for quotas and metrics.
+/// Stores the client id, which every request carries, for quotas and metrics.
 fn name<R: Rt>(conn: &Conn<R>, name: &str) {
     let end = name.floor_char_boundary(CLIENT_ID_BYTES_MAX);
     if *conn.client() != name[..end] {
@@ -238,7 +242,7 @@ fn name<R: Rt>(conn: &Conn<R>, name: &str) {
     }
 }
 
-/// About how much memory a request takes until its answer is made, in bytes.
+/// Estimates the memory needed to execute a request and build its response, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -> usize {
     let more = match request.api.key {
         key if key == versions::FETCH.key => fetch::weigh(conn, request),
@@ -270,10 +274,10 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) 
     room::weigh(request) + more
 }
 
-/// Carries out a request. Nothing, if the connection is to end instead.
+/// Executes a request. Returns `None` if the connection must be closed.
 pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: Request, working: &mut Working) -> Option<Reply> {
     if front.core.cluster.learning.get() {
-        // Another node may know what the cluster knows: the client goes there.
+        // Closing makes the client try another node, which may have current metadata.
         tracing::debug!(peer = %conn.peer, "a connection is closed: this node does not know yet what its cluster knows");
         return None;
     }
@@ -292,7 +296,7 @@ pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reque
     }
 }
 
-/// Carries out a request whose answer brings no records: its frame.
+/// Executes a request whose response has no records and returns the response frame.
 async fn carry_out_small<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Conn<R>,

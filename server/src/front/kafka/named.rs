@@ -1,11 +1,11 @@
-//! A topic of a request that may say it by its id (KIP-516), and what is known of it here.
+//! Resolves topics that a request references by name or by id (KIP-516).
 
 use super::{super::Front, codes, metadata::topic_number};
 use crate::kafka::wire::{StrBytes, TopicId, TopicKey};
 use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
-/// A topic as a request says it, and its name; nothing if no topic that is known here has this id.
+/// A topic reference from a request and its resolved name, which is `None` for an unknown id.
 #[derive(Clone)]
 pub(super) struct Named {
     pub(super) key: TopicKey,
@@ -26,12 +26,12 @@ impl Named {
         self.name.as_deref()
     }
 
-    /// Its name; that of no topic, if it is not known.
+    /// Returns the name, or an empty string, which matches no topic, if it is unknown.
     pub(super) fn name(&self) -> &str {
         self.known().unwrap_or_default()
     }
 
-    /// Why nothing may be done with it, given the names that are denied.
+    /// Returns the error code if the id is unknown or the name is in `denied`.
     pub(super) fn refusal(&self, denied: &BTreeSet<String>) -> Option<i16> {
         match self.known() {
             None => Some(codes::UNKNOWN_TOPIC_ID),
@@ -39,7 +39,7 @@ impl Named {
         }
     }
 
-    /// Whether it is what it was when its name was looked up: another one may have come in its place since.
+    /// Whether the reference still resolves as before; the topic may have been recreated since.
     pub(super) fn is_still<R: Rt>(&self, front: &Front<R>) -> bool {
         match &self.key {
             TopicKey::Name(_) => true,
@@ -47,13 +47,13 @@ impl Named {
         }
     }
 
-    /// The same, but for the request that it came in, which it does not hold.
+    /// Returns a copy that does not pin the request buffer.
     pub(super) fn kept(&self) -> Self {
         Self { key: self.key.kept(), name: self.known().map(|name| StrBytes::from_string(name.to_owned())) }
     }
 }
 
-/// What `with` makes of the name of the topic with an id.
+/// Applies `with` to the current name of the topic with this id.
 fn name_now<R: Rt, T>(front: &Front<R>, id: TopicId, with: impl FnOnce(&str) -> T) -> Option<T> {
     let catalog = front.core.catalog.borrow();
     topic_number(front, id).and_then(|number| catalog.topic_by_id(number)).map(|topic| with(&topic.name))

@@ -1,6 +1,6 @@
-//! Settings of a node, by Kafka's names for those of brokers: what it was started with, and what is fixed. Requests cannot change them.
+//! Node settings under Kafka's broker config names: startup options and fixed values, all read-only.
 //!
-//! What Kafka has a name for and this server has not is left out.
+//! Kafka settings without an equivalent are omitted.
 
 use super::{
     super::{Front, conn::Conn, login::Way},
@@ -13,7 +13,7 @@ use crate::{
 };
 use millpond_runtime::Rt;
 
-/// The setting of brokers with the default of a topic's setting; those that have none have their own name.
+/// Returns the name of the broker setting that holds a topic setting's default, or the same name if there is none.
 pub(super) fn default_of(setting: &'static str) -> &'static str {
     match setting {
         "cleanup.policy" => "log.cleanup.policy",
@@ -42,7 +42,7 @@ pub(super) fn default_of(setting: &'static str) -> &'static str {
     }
 }
 
-/// Settings that topics have and brokers have not.
+/// Topic settings without a broker equivalent.
 const OF_TOPICS: [&str; 5] = [
     "follower.replication.throttled.replicas",
     "leader.replication.throttled.replicas",
@@ -62,7 +62,7 @@ pub(super) fn all<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
     all
 }
 
-/// What the options of `millpond serve` say.
+/// Returns the settings that come from `millpond serve` options.
 fn started_with<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
     let (config, me) = (&front.core.config, front.core.identity.node_id.to_string());
     let protocol = match (config.tls, config.authenticate) {
@@ -97,7 +97,7 @@ fn started_with<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
     ]
 }
 
-/// What holds for every node.
+/// Returns the settings that are not configurable.
 fn fixed<R: Rt>(front: &Front<R>) -> Vec<Described> {
     let offsets = front
         .core

@@ -18,17 +18,17 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{ListOffset, ListOffsets};
 use std::rc::Rc;
 
-/// The first record that is not elsewhere: as the first one, since nothing is (KIP-405).
+/// The earliest local offset (KIP-405); equal to the earliest offset, since there is no tiered storage.
 const EARLIEST_LOCAL: i64 = -4;
 /// The last record in remote storage: there is none.
 const LATEST_TIERED: i64 = -5;
 const NEWEST: i64 = -3;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
-/// From this version on epochs of leaders are told.
+/// First version whose response includes leader epochs.
 const EPOCHS_SINCE: i16 = 4;
 
-/// Offsets by time. Any node answers for all partitions.
+/// Handles ListOffsets. Any node serves all partitions, forwarding where needed.
 pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let mut asked: ListOffsetsRequest = decoded(request)?;
     let denied = front.withhold(conn, (Operation::Describe, ResourceType::Topic), &mut asked.topics, |topic| &topic.name);
@@ -39,7 +39,7 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
             partition: u32::try_from(p.partition_index).unwrap_or(u32::MAX),
             time_ms: match p.timestamp {
                 EARLIEST_LOCAL => EARLIEST,
-                // It is answered below, if the partition can be.
+                // Look up the end only to check the partition; no offset is returned below.
                 LATEST_TIERED => LATEST,
                 time_ms => time_ms,
             },
@@ -56,7 +56,7 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
     let mut partition = |index: i32, asked: i64| {
         let result = results.next();
         let failed = result.as_ref().and_then(|r| r.failure.as_ref()).map_or(failure, codes::of);
-        // Where no record was looked for and found, Kafka answers without an offset.
+        // Like Kafka, return no offset if the lookup needs a record and none was found.
         let needs_record = asked >= 0 || matches!(asked, NEWEST | LATEST_TIERED);
         let found = result.filter(|r| failed == codes::NONE && (!needs_record || r.time_ms >= 0));
         let answer = ListOffsetsPartitionResponse::default().with_partition_index(index).with_error_code(failed);

@@ -28,10 +28,10 @@ pub(super) fn of_controller(failure: &Failure) -> Refused {
 
 /// A response, or a part of one, with an error code and a message.
 pub(super) trait Outcome: Sized {
-    /// The same with the code and the message of this result.
+    /// Sets the error code and message from `result`.
     fn with_outcome(self, result: Result<(), Refused>) -> Self;
 
-    /// The same with the code `NONE`.
+    /// Sets the error code to `NONE` and the message to null.
     fn succeeded(self) -> Self {
         self.with_outcome(Ok(()))
     }

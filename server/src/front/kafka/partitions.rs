@@ -1,4 +1,4 @@
-//! CreatePartitions: topics are given more partitions.
+//! CreatePartitions: adds partitions to topics.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -21,7 +21,7 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{AlterTopic, Placement};
 use std::rc::Rc;
 
-/// Gives topics more partitions, each for itself.
+/// Handles CreatePartitions, with one result per topic.
 pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: CreatePartitionsRequest = decoded(request)?;
     look_elsewhere(front).await;
@@ -44,7 +44,7 @@ pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
     answered(request, &CreatePartitionsResponse::default().with_results(results))
 }
 
-/// The change of a topic that was asked for.
+/// Validates one entry of the request and converts it to a topic change.
 fn change<R: Rt>(front: &Front<R>, topic: &CreatePartitionsTopic) -> Result<AlterTopic, Refused> {
     let have = front.core.catalog.borrow().topic(&topic.name).map(|topic| topic.partitions.len());
     let have = have.ok_or_else(|| refused(codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such topic"))?;

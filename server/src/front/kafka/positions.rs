@@ -1,4 +1,4 @@
-//! How far groups have come: OffsetCommit, OffsetFetch, OffsetDelete. In our own words, positions.
+//! Committed offsets of consumer groups: OffsetCommit, OffsetFetch and OffsetDelete.
 
 use super::{
     super::{Front, conn::Conn, requests::POSITION_BYTES},
@@ -33,14 +33,14 @@ use std::{
 
 /// From this version on OffsetCommit has a code for groups that are not known.
 const GROUP_NOT_FOUND_SINCE: i16 = 9;
-/// From this version on OffsetFetch tells epochs of leaders.
+/// First OffsetFetch version that includes leader epochs.
 const EPOCHS_SINCE: i16 = 5;
 
-/// Keeps positions: synced before the answer. Many are kept in several batches.
+/// Handles OffsetCommit and responds once the offsets are durable. Large commits are split into several batches.
 pub(super) async fn commit<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: OffsetCommitRequest = decoded(request)?;
     let speaker = groups::speaker(&asked.group_id, &asked.member_id, asked.group_instance_id.as_ref(), asked.generation_id_or_member_epoch);
-    // Versions 2 to 4 may say for how long the offsets are to be kept.
+    // Versions 2 to 4 can specify a retention time.
     let retention_ms = Some(asked.retention_time_ms).filter(|retention_ms| *retention_ms != -1);
     let keep = Keep { speaker, retention_ms, knows_group_not_found: request.header.version >= GROUP_NOT_FOUND_SINCE };
     // By topic and partition, in the order of the request.
@@ -87,14 +87,14 @@ pub(super) async fn commit<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
     answered(request, &OffsetCommitResponse::default().with_topics(topics.collect()))
 }
 
-/// Who commits, and how.
+/// The committing member and the options of its request.
 struct Keep {
     speaker: Speaker,
     retention_ms: Option<i64>,
     knows_group_not_found: bool,
 }
 
-/// Some positions of a commit, and which ones of it they are.
+/// One batch of a commit's offsets, with their indexes in the request.
 #[derive(Default)]
 struct Chunk {
     numbers: Vec<usize>,
@@ -103,7 +103,7 @@ struct Chunk {
 
 impl Chunk {
     async fn keep<R: Rt>(self, front: &Rc<Front<R>>, keep: &Keep, codes: &mut [i16]) {
-        // Whoever commits nothing is told, too, whether it may.
+        // An empty commit is validated too.
         let kept = groups::outcome(front.core.commit_group(keep.speaker.clone(), self.positions, keep.retention_ms).await);
         let kept = match kept {
             Err(codes::GROUP_ID_NOT_FOUND) if !keep.knows_group_not_found => Err(codes::ILLEGAL_GENERATION),
@@ -113,7 +113,7 @@ impl Chunk {
     }
 }
 
-/// What is told of positions, which of a request's are `numbers`.
+/// Stores the error codes of a commit in `codes`, at the request indexes `numbers`.
 pub(super) fn tell(numbers: &[usize], kept: Result<CommitOffsetsReply, i16>, codes: &mut [i16]) {
     match kept {
         Err(code) => numbers.iter().for_each(|number| codes[*number] = code),
@@ -131,7 +131,7 @@ fn position(topic: &str, p: &OffsetCommitRequestPartition) -> Result<Position, i
     checked(topic, p.partition_index, p.committed_offset, p.committed_leader_epoch, p.committed_metadata.as_ref())
 }
 
-/// A position that a client wants to have kept.
+/// Validates and converts an offset to commit.
 pub(super) fn checked(topic: &str, partition: i32, offset: i64, epoch: i32, metadata: Option<&StrBytes>) -> Result<Position, i16> {
     let metadata = metadata.map(ToString::to_string).unwrap_or_default();
     if metadata.len() > METADATA_BYTES_MAX {
@@ -142,10 +142,10 @@ pub(super) fn checked(topic: &str, partition: i32, offset: i64, epoch: i32, meta
     Ok(Position { topic: topic.to_owned(), partition, offset: offset as u64, metadata, leader_epoch: epochs::said(epoch) })
 }
 
-/// What is asked of one group: topics and their partitions, or everything.
+/// The partitions requested for one group; `None` for all.
 type Wanted = Option<Vec<(TopicName, Vec<i32>)>>;
 
-/// What is kept in one partition, as it is told: offset and epoch are -1 if nothing is.
+/// One partition of an OffsetFetch response. Offset and epoch are -1 if nothing is committed.
 struct Kept {
     partition: i32,
     offset: i64,
@@ -154,7 +154,7 @@ struct Kept {
     code: i16,
 }
 
-/// What an answer takes, in bytes: what is named, or as much as the largest group has.
+/// Estimates the memory of a response, in bytes, from the listed partitions or else the largest group.
 pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     let Ok(asked) = decoded::<OffsetFetchRequest>(request) else { return 0 };
     let everything = front.core.largest_group_here();
@@ -162,11 +162,11 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     let of = |group: &OffsetFetchRequestGroup| {
         group.topics.as_ref().map_or(everything, |topics| topics.iter().map(|t| t.partition_indexes.len()).sum())
     };
-    // The groups of a request are asked one after the other, and all of each is looked at.
+    // Groups are fetched one at a time, each in full.
     (named + asked.groups.iter().map(of).sum::<usize>() + everything) * POSITION_BYTES
 }
 
-/// Positions of groups.
+/// Handles OffsetFetch.
 pub(super) async fn fetch<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
     let asked: OffsetFetchRequest = decoded(request)?;
@@ -194,7 +194,7 @@ pub(super) async fn fetch<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
         let member = group.member_id.as_deref().unwrap_or_default();
         let (topics, code) =
             kept(front, conn, groups::speaker(&group.group_id, member, None, group.member_epoch), wanted, asked.require_stable).await;
-        // Whoever asks for the same one many times, or for too many large ones, asks again for fewer.
+        // Too many large or repeated groups: the client must request fewer.
         let fits = room.take(topics.iter().map(|(_, kept)| kept.len() * POSITION_BYTES).sum());
         let code = if fits { code } else { codes::INVALID_REQUEST };
         let partition = |kept: Kept| {
@@ -204,14 +204,14 @@ pub(super) async fn fetch<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
         let topic = |(name, all): (TopicName, Vec<Kept>)| {
             OffsetFetchResponseTopics::default().with_name(name).with_partitions(all.into_iter().map(partition).collect())
         };
-        // Of a group that cannot be asked no partitions are told.
+        // A group with an error returns no partitions.
         let topics = topics.into_iter().filter(|_| code == codes::NONE).map(topic).collect();
         groups.push(OffsetFetchResponseGroup::default().with_group_id(group.group_id).with_error_code(code).with_topics(topics));
     }
     answered(request, &OffsetFetchResponse::default().with_groups(groups))
 }
 
-/// With `stable` no position is told that may be another one soon, when a transaction ends.
+/// Fetches one group's offsets and its error code. With `stable`, offsets that a pending transaction may change are withheld.
 async fn kept<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Conn<R>,
@@ -266,7 +266,7 @@ async fn kept<R: Rt>(
     (topics, code)
 }
 
-/// Forgets positions of partitions that nobody in the group subscribes to.
+/// Handles OffsetDelete for topics that no member subscribes to.
 pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let mut asked: OffsetDeleteRequest = decoded(request)?;
     if !front.may(conn, Operation::Delete, ResourceType::Group, &asked.group_id) {

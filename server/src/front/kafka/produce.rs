@@ -1,4 +1,4 @@
-//! Produce: batches are appended as they come, and answered once they last. A batch is copied once, out of the frame that it came in.
+//! Produce: batches are appended on arrival and acknowledged once durable. Each batch is copied once, out of its frame.
 
 use super::{
     super::{
@@ -30,21 +30,21 @@ use std::{collections::BTreeMap, rc::Rc};
 /// From this version on records may be compressed by zstd.
 const ZSTD_SINCE: i16 = 7;
 
-/// Batches that were taken, and how they are answered.
+/// The data needed to encode the response to an accepted produce request.
 pub(in super::super) struct Told {
     version: i16,
     correlation_id: i32,
     throttle_ms: u32,
     /// By topic, its partitions, in the order of the request.
     topics: Vec<(Named, Vec<i32>)>,
-    /// Set if nothing was appended at all: what each partition is told.
+    /// Error code for all partitions, if the whole request was rejected.
     refused: Option<i16>,
-    /// What is told of a batch whose transaction does not take it, by its place in the request.
+    /// Error codes of batches rejected before the append, by index in the request.
     unwanted: BTreeMap<usize, i16>,
 }
 
 impl Told {
-    /// The frame, given what became of the batches, in their order.
+    /// Encodes the response from the results of the batches, in request order.
     pub(in super::super) fn answer<R: Rt>(&self, front: &Front<R>, results: &[ProduceResult]) -> Vec<Bytes> {
         let (mut results, mut leaders) = (results.iter().enumerate(), Leaders::new(front));
         let mut partition = |topic: &str, index: &i32| {
@@ -74,20 +74,20 @@ impl Told {
     }
 }
 
-/// Why a whole request is refused.
+/// Returns an error code if the request's `acks` value is invalid.
 fn refused(asked: &ProduceRequest) -> Option<i16> {
     let acks = if asked.transactional_id.is_some() { -1..=-1 } else { -1..=1 };
     (!acks.contains(&asked.acks)).then_some(codes::INVALID_REQUIRED_ACKS)
 }
 
-/// Whether a batch is of a transaction, and the request does not say whose: such a batch could slip into the transaction of another client.
+/// Whether a request without a transactional id has a transactional batch, which could end up in another client's transaction.
 fn is_nobodys_transaction(asked: &ProduceRequest) -> bool {
     let is_transactional =
         |records: Option<Bytes>| records.is_some_and(|records| Header::parse(&records).is_ok_and(|header| header.is_transactional()));
     asked.transactional_id.is_none() && asked.topics.iter().any(|topic| topic.partitions.iter().any(|p| is_transactional(p.records)))
 }
 
-/// Appends what a request brings.
+/// Appends the batches of a request and queues its response.
 pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, request: Request, now: Nanos) -> Result<(), Closed> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     let asked = ProduceRequest::read(request.body, version)?;
@@ -95,11 +95,11 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
     for topic in asked.topics.iter() {
         batches += topic.partitions.len();
         empty += usize::from(topic.partitions.is_empty());
-        // What its id stands for is no longer than names are.
+        // An id resolves to a name of at most the maximum length.
         names += if matches!(topic.topic, TopicKey::Id(_)) { NAME_BYTES_MAX } else { topic.topic.len() };
         bytes += topic.partitions.iter().map(|p| p.records.map_or(0, |records| records.len() as u64)).sum::<u64>();
     }
-    // A topic without partitions brings no batch, and is answered as one that does.
+    // A topic without partitions has no batch but still takes an entry in the response.
     if batches + empty > BATCHES_MAX {
         return Err(WireError::Elements { what: "PartitionData", limit: BATCHES_MAX }.into());
     }
@@ -110,7 +110,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
     });
     let topics: Vec<_> = asked.topics.iter().map(|topic| (Named::look_up(front, topic.topic), topic.partitions)).collect();
     let denied = front.denied(conn, Operation::Write, topics.iter().filter_map(|(topic, _)| topic.known()));
-    // What becomes of a batch pays for the name of a topic, if it is no longer than names are.
+    // The per-batch charge covers one topic name of the maximum length.
     let is_usual = batches <= BATCHES_FEW && empty == 0 && names <= batches * NAME_BYTES_MAX && refused.is_none();
     let held = if !is_usual {
         conn.wait_room(now, Conn::defers_nothing).await;
@@ -128,7 +128,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
         let refusal = topic.refusal(&denied);
         for partition in partitions.iter().filter(|_| told.refused.is_none()) {
             let joined = joined.next().transpose();
-            // Another topic may have come in its place while the batches before this one waited.
+            // The topic may have been recreated while earlier batches waited.
             let refusal = refusal.or_else(|| (!topic.is_still(front)).then_some(codes::UNKNOWN_TOPIC_ID));
             let refusal =
                 refusal.or_else(|| is_too_new(partition.records.as_ref(), version).then_some(codes::UNSUPPORTED_COMPRESSION_TYPE));
@@ -142,7 +142,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
             };
             outcomes.push(append(front, topic.name(), partition.index, partition.records, asked.acks == -1, ended).await);
         }
-        // Copied, so that it does not keep the buffer that it came in.
+        // Copy, to avoid pinning the receive buffer.
         told.topics.push((topic.kept(), partitions.iter().map(|p| p.index).collect()));
     }
     if asked.acks == 0 {
@@ -158,7 +158,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
     Ok(())
 }
 
-/// Why a batch was refused before it was read, in words.
+/// Returns the error message for a batch that was rejected before validation.
 fn reason(code: i16) -> &'static str {
     match code {
         codes::INVALID_PRODUCER_EPOCH => "a newer producer with the same transactional id has fenced this one",

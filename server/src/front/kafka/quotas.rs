@@ -1,7 +1,6 @@
-//! How much clients may send and fetch: DescribeClientQuotas and AlterClientQuotas (KIP-546).
+//! DescribeClientQuotas and AlterClientQuotas (KIP-546).
 //!
-//! Quotas are those of `millpond quota`: of client ids, users, and client ids of users, or of all that have none of their own. They count per core, as Kafka's
-//! count per broker. Addresses have none, and there is none for the time that requests take.
+//! These are the quotas of `millpond quota`: per client id, per user, per pair of both, or defaults. They apply per core, where Kafka's apply per broker. IP and request time quotas are not supported.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -28,21 +27,21 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{Done, Failure, Kind};
 use std::rc::Rc;
 
-/// What has quotas here.
+/// Entity types and quota keys.
 const CLIENT_ID: &str = "client-id";
 const USER: &str = "user";
 const IP: &str = "ip";
 const PRODUCE: &str = "producer_byte_rate";
 const FETCH: &str = "consumer_byte_rate";
-/// A quota in an answer, in bytes: as a message and as its bytes.
+/// Estimated memory per quota in a response, decoded plus encoded, in bytes.
 const QUOTA_BYTES: usize = 1024;
 
-/// What an answer takes, in bytes.
+/// Estimates the memory of a response, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
     front.core.catalog.borrow().quotas().count() * QUOTA_BYTES
 }
 
-/// Which quotas there are.
+/// Handles DescribeClientQuotas.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeClientQuotasRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::DescribeConfigs) {
@@ -65,7 +64,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     answered(request, &DescribeClientQuotasResponse::default().succeeded().with_entries(Some(entries.collect())))
 }
 
-/// Of what a quota is, and the name; empty for the default.
+/// Returns the entity types and names of a quota; an empty name is the default entity.
 fn parts(whose: &Whose) -> impl Iterator<Item = (&'static str, &str)> {
     let user = whose.user.as_deref().map(|user| (USER, user));
     user.into_iter().chain(whose.client.as_deref().map(|client| (CLIENT_ID, client)))
@@ -76,7 +75,7 @@ const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 
-/// Checks what is asked for, as Kafka's brokers do. Quotas of addresses can be asked for, though there are none.
+/// Validates a filter as Kafka does. IP filters are accepted but match nothing.
 fn check_components(components: &[ComponentData]) -> Result<(), Refused> {
     let invalid = |why: &str| Err(refused(codes::INVALID_REQUEST, why));
     for (number, component) in components.iter().enumerate() {
@@ -97,7 +96,7 @@ fn check_components(components: &[ComponentData]) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Whether a quota is among what is asked for. Each part of what is asked must be there; strictly, nothing else.
+/// Whether a quota's entity matches all components and, if `strict`, has no others.
 fn is_asked(components: &[ComponentData], strict: bool, whose: &Whose) -> bool {
     let fits = |component: &ComponentData| {
         parts(whose).filter(|(kind, _)| *kind == &*component.entity_type).any(|(_, name)| match component.match_type {
@@ -109,7 +108,7 @@ fn is_asked(components: &[ComponentData], strict: bool, whose: &Whose) -> bool {
     components.iter().all(fits) && !(strict && components.len() != parts(whose).count())
 }
 
-/// Whose quota is meant.
+/// Parses the entity of an entry.
 fn whose(entry: &Asked) -> Result<Whose, &'static str> {
     let mut whose = Whose { user: None, client: None };
     for entity in &entry.entity {
@@ -118,7 +117,7 @@ fn whose(entry: &Asked) -> Result<Whose, &'static str> {
             CLIENT_ID => &mut whose.client,
             _ => return Err("users and client ids have quotas, and nothing else"),
         };
-        // No name is the default; an empty one is nobody's.
+        // A null name is the default entity; an empty name is invalid.
         if entity.entity_name.as_deref() == Some("") || kept.replace(entity.entity_name.as_deref().unwrap_or_default().to_owned()).is_some()
         {
             return Err("a quota is of one user, one client id, or one of each; their names are not empty");
@@ -132,7 +131,7 @@ fn values(quota: Quota) -> Vec<ValueData> {
     [value(PRODUCE, quota.produce_bytes_per_s), value(FETCH, quota.fetch_bytes_per_s)].into_iter().flatten().collect()
 }
 
-/// Sets quotas, one after the other: each is answered for itself.
+/// Handles AlterClientQuotas, applying entries in order with one result each.
 pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AlterClientQuotasRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::AlterConfigs);
@@ -165,7 +164,7 @@ async fn alter_one<R: Rt>(front: &Rc<Front<R>>, entry: &Asked, dry_run: bool) ->
     done.map(drop).map_err(|failure| of_controller(&failure))
 }
 
-/// A quota after a change. No rate is less than a byte: nothing could ever be sent.
+/// Applies one operation to a quota. Rates below one byte per second are rejected, since they would block all traffic.
 fn with(quota: Quota, op: &OpData) -> Result<Quota, &'static str> {
     let rate = match op {
         OpData { remove: true, .. } => 0,
@@ -175,7 +174,7 @@ fn with(quota: Quota, op: &OpData) -> Result<Quota, &'static str> {
     match &*op.key {
         PRODUCE => Ok(Quota { produce_bytes_per_s: rate, ..quota }),
         FETCH => Ok(Quota { fetch_bytes_per_s: rate, ..quota }),
-        // What is not there is removed at once.
+        // Removing an unsupported key is a no-op.
         _ if op.remove => Ok(quota),
         _ => Err("the quotas are producer_byte_rate and consumer_byte_rate"),
     }
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn quotas_are_found_by_what_is_asked_of_them() {
+    fn filters_match_quota_entities() {
         let [one, two, default] = ["one", "two", ""].map(Whose::client);
         let hers = Whose { user: Some("ann".into()), ..one.clone() };
         let exact = [component(CLIENT_ID, 0, Some("one"))];
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_somebodys() {
+    fn quota_entities_are_validated() {
         let entity = |kind: &str, name: Option<&str>| Entity::default().with_entity_type(text(kind)).with_entity_name(name.map(text));
         let of = |entity: Vec<Entity>| whose(&Asked::default().with_entity(entity));
         assert_eq!(of(vec![entity(USER, Some("ann"))]), Ok(Whose { user: Some("ann".into()), client: None }));

@@ -1,7 +1,6 @@
-//! Where partitions are and who leads them: DescribeTopicPartitions, AlterPartitionReassignments, ListPartitionReassignments, ElectLeaders and DescribeLogDirs.
+//! DescribeTopicPartitions, AlterPartitionReassignments, ListPartitionReassignments, ElectLeaders and DescribeLogDirs.
 //!
-//! Replicas are moved by wish, as `millpond cluster rebalance` moves them: an answer says that the catalog wants them elsewhere, the list of
-//! reassignments is what the catalog wants and does not have yet. A node's data directory is its one log directory.
+//! Reassignment is asynchronous, as with `millpond cluster rebalance`. Success means that the catalog has the new target replicas; the listing shows partitions that have not reached their target. A node's data directory is reported as its only log directory.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -39,14 +38,14 @@ use std::{
     time::Duration,
 };
 
-/// Most partitions in one answer (Kafka: `max.request.partition.size.limit`).
+/// Maximum partitions per response (Kafka: `max.request.partition.size.limit`).
 const DESCRIBED_MAX: usize = 2_000;
-/// A partition in an answer, in bytes: as a message and as its bytes.
+/// Estimated memory per partition in a response, decoded plus encoded, in bytes.
 const PARTITION_BYTES: usize = 256;
-/// How often one looks whether a partition is led by the one that should.
+/// Poll interval while waiting for preferred leaders.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What an answer takes, in bytes: it is not more than everything.
+/// Estimates the memory of a response that lists all partitions, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
     front.core.catalog.borrow().partitions() * PARTITION_BYTES
 }
@@ -55,7 +54,7 @@ fn brokers<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Vec<BrokerId>
     replicas.into_iter().map(|replica| BrokerId(broker_id(replica.node))).collect()
 }
 
-/// Topics with their partitions, by name, from a cursor on.
+/// Handles DescribeTopicPartitions: topics in name order, starting at the cursor.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeTopicPartitionsRequest = decoded(request)?;
     look_elsewhere(front).await;
@@ -93,7 +92,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             let described = DescribedPartition::default().with_error_code(p.error_code).with_partition_index(p.partition_index);
             let described = described.with_leader_id(BrokerId(p.leader_id)).with_leader_epoch(p.leader_epoch);
             let described = described.with_replica_nodes(ids(&p.replica_nodes)).with_isr_nodes(ids(&p.isr_nodes));
-            // Java takes no null, though the schema does.
+            // The Java client rejects null, although the schema allows it.
             described.with_eligible_leader_replicas(Some(Vec::new())).with_last_known_elr(Some(Vec::new()))
         };
         let partitions: Vec<_> = some.map(partition).collect();
@@ -126,7 +125,7 @@ impl Wanted {
     }
 }
 
-/// Wants replicas elsewhere, or gives up a move that is under way.
+/// Handles AlterPartitionReassignments: starts or cancels reassignments.
 pub(super) async fn reassign<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AlterPartitionReassignmentsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Alter) {
@@ -135,7 +134,7 @@ pub(super) async fn reassign<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     }
     look_elsewhere(front).await;
     let allowed = allowed(asked.timeout_ms);
-    // Before version 1 nobody could say that their number is to stay.
+    // Version 0 cannot forbid a change of the replication factor.
     let may_grow = request.header.version < 1 || asked.allow_replication_factor_change;
     let mut responses = Vec::with_capacity(asked.topics.len());
     for topic in asked.topics {
@@ -145,7 +144,7 @@ pub(super) async fn reassign<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     answered(request, &response.with_allow_replication_factor_change(may_grow))
 }
 
-/// What is in order goes to the catalog as one change.
+/// Applies the valid reassignments of a topic as one catalog change.
 async fn reassign_topic<R: Rt>(
     front: &Rc<Front<R>>,
     topic: ReassignableTopic,
@@ -202,7 +201,7 @@ fn placement<R: Rt>(
     Ok(Placement { partition, nodes })
 }
 
-/// Partitions whose replicas are not all where they are to be.
+/// Handles ListPartitionReassignments.
 pub(super) async fn reassignments<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: ListPartitionReassignmentsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
@@ -233,7 +232,7 @@ fn ongoing(number: i32, replicas: &Replicas) -> OngoingPartitionReassignment {
         .with_adding_replicas(brokers(adding))
 }
 
-/// Waits until partitions are led by the replicas that should lead them, which they come to by themselves.
+/// Handles ElectLeaders by waiting for the automatic transfer to the preferred leaders.
 pub(super) async fn elect<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     const PREFERRED: i8 = 0;
     const UNCLEAN: i8 = 1;
@@ -262,7 +261,7 @@ pub(super) async fn elect<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
     let mut results: BTreeMap<&str, Vec<PartitionResult>> = BTreeMap::new();
     for (topic, partition, before) in begun {
         let (code, why) = elected(&before, &stand(front, topic, partition), unclean);
-        // Who asks for all is told of those that something was done for.
+        // A request for all partitions omits those that needed no election.
         if code != codes::ELECTION_NOT_NEEDED || asked.topic_partitions.is_some() {
             let done = if code == codes::NONE { Ok(()) } else { Err(refused(code, why)) };
             results.entry(topic).or_default().push(PartitionResult::default().with_partition_id(partition).with_outcome(done));
@@ -285,15 +284,15 @@ fn not_elected(version: i16, asked: ElectLeadersRequest, code: i16) -> ElectLead
     if version >= 1 { response.with_error_code(code) } else { response }
 }
 
-/// Who leads a partition.
+/// A partition's current leader, relative to its preferred one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stand {
     Unknown,
-    /// The replica that should.
+    /// The preferred replica leads.
     Preferred,
-    /// Another one.
+    /// Another replica leads.
     Other,
-    /// Nobody, as far as that is known here.
+    /// No leader is known.
     Nobody,
 }
 
@@ -325,12 +324,12 @@ fn elected(before: &Stand, after: &Stand, unclean: bool) -> (i16, &'static str) 
     }
 }
 
-/// What lives on this node, and how much room there is.
+/// Handles DescribeLogDirs: local partition sizes and disk space.
 pub(super) async fn log_dirs<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeLogDirsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
         let refused = DescribeLogDirsResponse::default();
-        // Before version 3 there is no room for a code: nothing is told.
+        // Before version 3 there is no error code field, so the response is just empty.
         let code = if request.header.version >= 3 { codes::CLUSTER_AUTHORIZATION_FAILED } else { codes::NONE };
         return answered(request, &refused.with_error_code(code));
     }

@@ -1,5 +1,6 @@
-//! How much one request may ask for. A frame holds more elements than what they become has room for, and a few bytes may ask for the same large
-//! thing again and again; so what is decoded and what is told are bounded by what the core has for requests, not by the frame.
+//! Per-request limits on decoded elements and response size.
+//!
+//! The frame size bounds neither: decoded elements are much larger than their encoding, and a few bytes can request the same large item repeatedly. Both are bounded by the core's request memory instead.
 
 use super::super::{
     Front,
@@ -8,9 +9,9 @@ use super::super::{
 use crate::kafka::wire::{Request, WireError, guard};
 use millpond_runtime::Rt;
 
-/// What an element takes that is decoded, looked at and answered, in bytes, what it asks for not counted.
+/// Memory to decode and process one element, in bytes, excluding the data it requests.
 const ELEMENT_BYTES: usize = 512;
-/// Elements of one request beside each KiB that the core has for requests: they may take twice that, for as long as others wait.
+/// Elements allowed per KiB of the core's request memory. One request may thus use twice that memory while others wait.
 const ELEMENTS_PER_KIB: usize = 4;
 
 /// The most elements that a request to this core may have.
@@ -18,20 +19,20 @@ fn elements_max<R: Rt>(front: &Front<R>) -> usize {
     (front.core.plan.requests / 1024 * ELEMENTS_PER_KIB).min(guard::ELEMENTS_MAX)
 }
 
-/// Refuses a request whose lengths are not sound, or that has more elements than there is room for.
+/// Rejects a request with invalid lengths or too many elements.
 pub(super) fn check<R: Rt>(front: &Front<R>, request: &Request) -> Result<(), WireError> {
     let limit = elements_max(front);
     let elements = guard::check(request.api.key, request.header.version, &request.body)?;
     if elements > limit { Err(WireError::Elements { what: request.api.name, limit }) } else { Ok(()) }
 }
 
-/// What a request takes that is carried out, in bytes, what it asks for not counted. What is not sound is refused later.
+/// Estimates the memory to execute a request, in bytes, excluding the data it requests. Malformed requests are rejected elsewhere.
 pub(super) fn weigh(request: &Request) -> usize {
     let elements = guard::check(request.api.key, request.header.version, &request.body).unwrap_or(0);
     REQUEST_BYTES + (request.body.len() * DECODED).max(elements * ELEMENT_BYTES)
 }
 
-/// Room for what is told in one answer.
+/// Remaining memory budget of one response.
 #[derive(Debug)]
 pub(super) struct Room {
     left: usize,
@@ -39,7 +40,7 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// As much as the core has for requests.
+    /// Creates a budget equal to the core's request memory.
     pub(super) fn of<R: Rt>(front: &Front<R>) -> Self {
         Self::new(front.core.plan.requests)
     }
@@ -48,7 +49,7 @@ impl Room {
         Self { left: bytes, first: true }
     }
 
-    /// Whether one more thing of so many bytes may be told. The first may always, or it could not be asked for at all.
+    /// Charges an item of `bytes` bytes and returns whether it fits. The first item always fits; otherwise it could never be retrieved.
     #[must_use]
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.left || std::mem::take(&mut self.first);
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_is_told_however_large_it_is_and_others_as_long_as_there_is_room() {
+    fn first_item_always_fits_and_later_ones_need_budget() {
         let mut room = Room::new(10);
         assert!(room.take(11) && !room.take(1) && room.take(0));
         let mut room = Room::new(10);

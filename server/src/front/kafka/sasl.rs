@@ -1,4 +1,4 @@
-//! SaslHandshake and SaslAuthenticate (KIP-43, KIP-152): who a client is ([`login`]), as Kafka's protocol asks for it.
+//! SaslHandshake and SaslAuthenticate (KIP-43, KIP-152): the Kafka interface to [`login`].
 
 use super::{
     super::{
@@ -15,12 +15,12 @@ use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse
 use millpond_runtime::Rt;
 use std::rc::Rc;
 
-/// Whether a client that has not shown who it is may ask for this.
+/// Whether the request is part of authentication, and so allowed before it completes.
 pub(super) fn is_login(request: &Request) -> bool {
     [versions::SASL_HANDSHAKE.key, versions::SASL_AUTHENTICATE.key].contains(&request.api.key)
 }
 
-/// A client chooses how to show who it is.
+/// Handles SaslHandshake, which selects the mechanism.
 pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: SaslHandshakeRequest = decoded(request)?;
     let error_code = if login::choose(conn, &asked.mechanism) { codes::NONE } else { codes::UNSUPPORTED_SASL_MECHANISM };
@@ -28,7 +28,7 @@ pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<
     answered(request, &SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names))
 }
 
-/// A client says something of who it is.
+/// Handles SaslAuthenticate, one step of the exchange.
 pub(super) async fn authenticate<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: SaslAuthenticateRequest = decoded(request)?;
     let response = SaslAuthenticateResponse::default();

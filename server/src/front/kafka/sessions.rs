@@ -1,8 +1,6 @@
-//! Sessions of fetches (KIP-227): what a client reads is kept with its connection, so that a request says only what has changed, and an answer too.
+//! Fetch sessions (KIP-227): the server caches a client's partitions, so that requests and responses carry only changes.
 //!
-//! A connection has one session at most, and the session ends with it. What it takes comes from memory that the core has for sessions: where there is none left, the client is told that it has no
-//! session, by the number that stands for none, and says all each time. Partitions of which records were told go to the end of the row, as a client without a session
-//! sends them.
+//! A connection has at most one session, which ends with it. Sessions are charged to the core's session pool. If that is exhausted, the client gets session id 0 and sends full requests. Partitions that returned records move to the end of the read order, as a sessionless client would order them.
 
 use super::codes;
 use crate::{
@@ -17,13 +15,13 @@ use std::{collections::BTreeMap, rc::Rc};
 /// The epoch of a request that begins a session, and of one that has none, or ends it.
 const INITIAL: i32 = 0;
 const FINAL: i32 = -1;
-/// Most partitions of one session.
+/// Maximum partitions per session.
 const PARTITIONS_MAX: usize = 50_000;
-/// What each of them takes, in bytes, and a topic beside its name.
+/// Memory per partition, and per topic excluding its name, in bytes.
 const PARTITION_BYTES: usize = 256;
 const TOPIC_BYTES: usize = 256;
 
-/// A place in the row.
+/// Position in a session's read order.
 pub(super) type Turn = u64;
 
 /// One partition of a session.
@@ -31,17 +29,17 @@ pub(super) type Turn = u64;
 struct Part {
     topic: Rc<TopicKey>,
     asked: FetchPartition,
-    /// High watermark, last stable offset and start, as they were told last; nothing if they are to be told in any case.
+    /// The last reported high watermark, last stable offset and log start offset; `None` forces the next report.
     told: Option<(i64, i64, i64)>,
 }
 
-/// See the module.
+/// The cached partitions and epoch of one fetch session.
 #[derive(Debug)]
 pub(in super::super) struct Session {
     id: i32,
-    /// Of the next request.
+    /// Expected epoch of the next request.
     epoch: i32,
-    /// In the order in which they are read.
+    /// Partitions in read order.
     row: BTreeMap<Turn, Part>,
     turns: BTreeMap<Rc<TopicKey>, BTreeMap<i32, Turn>>,
     next: Turn,
@@ -49,17 +47,19 @@ pub(in super::super) struct Session {
     held: Held,
 }
 
-/// What a request means for sessions.
+/// The session handling of one request.
 pub(super) enum Plan {
-    /// It says all, and there is no session.
+    /// A full fetch without a session.
     Without,
-    /// It says all, and begins a session.
+    /// A full fetch that creates a session.
     Begins(Session),
-    /// It goes on with one.
+    /// An incremental fetch.
     GoesOn(Session),
 }
 
-/// Finds out what a request means, given the session of its connection, which is over unless it is in the plan. `id` is for a new one. The code if it is refused; then the session stays, if it is still there.
+/// Applies a request to the connection's session. `id` is used for a new session.
+///
+/// A session that the request uses moves into the returned plan. On error, returns the Kafka code; the session stays in `kept` unless it outgrew its limits.
 pub(super) fn plan(kept: &mut Option<Session>, pool: &Pool, id: i32, asked: &FetchRequest) -> Result<Plan, i16> {
     if asked.session_epoch == INITIAL {
         *kept = None;
@@ -78,7 +78,7 @@ pub(super) fn plan(kept: &mut Option<Session>, pool: &Pool, id: i32, asked: &Fet
         return Err(codes::INVALID_FETCH_SESSION_EPOCH);
     }
     if !session.change(pool, asked) {
-        // It begins anew, as far as there is room.
+        // The client will start a new session, memory permitting.
         return Err(codes::FETCH_SESSION_ID_NOT_FOUND);
     }
     session.epoch = session.epoch.checked_add(1).unwrap_or(1);
@@ -101,7 +101,7 @@ impl Session {
         self.row.len()
     }
 
-    /// Takes over what a request says. False if there is no room for it.
+    /// Applies the partition changes of a request. Returns false if a limit is exceeded.
     fn change(&mut self, pool: &Pool, asked: &FetchRequest) -> bool {
         for topic in asked.topics.iter() {
             let known = self.turns.get_key_value(&topic.topic).map(|(name, _)| Rc::clone(name));
@@ -137,7 +137,7 @@ impl Session {
         true
     }
 
-    /// Takes memory for so many bytes more, if there is some.
+    /// Charges `bytes` more to the pool. Returns false if they are not available.
     fn pay(&mut self, pool: &Pool, bytes: usize) -> bool {
         let wanted = self.bytes + bytes;
         let missing = wanted.saturating_sub(self.held.num_permits() * 1024);
@@ -160,12 +160,12 @@ impl Session {
         self.row.remove(&turn);
     }
 
-    /// What is to be read, in its order.
+    /// Returns the partitions in read order.
     pub(super) fn row(&self) -> impl Iterator<Item = (Turn, &TopicKey, FetchPartition)> {
         self.row.iter().map(|(turn, part)| (*turn, &*part.topic, part.asked))
     }
 
-    /// Notes what came of reading a partition: whether the client is to be told. One with records goes to the end of the row.
+    /// Records a partition's result and returns whether the response must include it. A partition with records moves to the end of the read order.
     pub(super) fn note(&mut self, turn: Turn, read: &FetchedPartition) -> bool {
         let Some(part) = self.row.get_mut(&turn) else { return true };
         let has_records = read.records.iter().any(|records| !records.is_empty());
@@ -174,7 +174,7 @@ impl Session {
         let aborted = read.aborted_transactions.as_ref().is_some_and(|aborted| !aborted.is_empty());
         let stands = (read.high_watermark, read.last_stable_offset, read.log_start_offset);
         let is_new = part.told != Some(stands);
-        // Once it is in order again, that is told.
+        // After an error, always report the next result.
         part.told = Some(stands).filter(|_| !is_odd);
         if has_records && let Some(part) = self.row.remove(&turn) {
             if let Some(turns) = self.turns.get_mut(&part.topic) {

@@ -1,6 +1,6 @@
 //! Settings of topics and nodes: DescribeConfigs, ListConfigResources, IncrementalAlterConfigs and AlterConfigs; and DeleteRecords and DescribeCluster.
 //!
-//! What is described, and what changes go by, is what the cluster knew when the request came, whichever node receives it: an operator's tools ask one node after the other.
+//! Config requests first catch up on metadata, so any node sees all earlier changes: admin tools send consecutive requests to different nodes.
 //!
 //! Topics have the settings of [`crate::catalog::settings`], nodes those of [`super::node_settings`], which cannot be changed by requests.
 
@@ -39,20 +39,20 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{AlterTopic, DeleteRecords, Kind, Setting};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-/// What settings belong to.
+/// Config resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-/// Where a setting comes from.
+/// Config sources.
 const SET_FOR_TOPIC: i8 = 1;
 const SET_AT_START: i8 = 4;
 const DEFAULT: i8 = 5;
-/// What is done to a setting.
+/// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const RESET: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// How long one tries to change settings.
+/// Timeout for changing settings.
 const ALTER_MAX: Duration = Duration::from_secs(2);
 
 /// The type of a setting's value.
@@ -67,13 +67,13 @@ pub(super) enum Type {
     List = 7,
 }
 
-/// A setting as it is described.
+/// A setting as returned by DescribeConfigs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Described {
     pub(super) name: &'static str,
-    /// Nothing if it is not set and has no default.
+    /// The value; `None` if unset and without a default.
     pub(super) value: Option<String>,
-    /// What it would be if it was not set, and the name of that; nothing for what has no default.
+    /// Name and value of the default, if there is one.
     pub(super) default: Option<(&'static str, String)>,
     pub(super) kind: Type,
     pub(super) help: &'static str,
@@ -123,16 +123,16 @@ fn known<R: Rt>(front: &Front<R>, topic: &str) -> Result<TopicSettings, Refused>
     found.ok_or_else(|| refused(codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such topic"))
 }
 
-/// About what a setting takes that is described with all of its texts, in bytes.
+/// Estimated memory per described setting, including all its strings, in bytes.
 pub(super) const SETTING_BYTES: usize = 640;
 
-/// What an answer takes, in bytes: nodes have about as many settings as topics.
+/// Estimates the memory of a response, in bytes. Nodes have about as many settings as topics.
 pub(super) fn weigh(request: &Request) -> usize {
     let resources = decoded::<DescribeConfigsRequest>(request).map_or(0, |asked| asked.resources.len());
     resources * SPECS.len() * SETTING_BYTES
 }
 
-/// The settings of topics and of this node.
+/// Handles DescribeConfigs for topics and this node.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeConfigsRequest = decoded(request)?;
     look_elsewhere(front).await;
@@ -171,7 +171,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
 fn settings_of<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: i8, name: &str) -> Result<Vec<Described>, Refused> {
     match kind {
         TOPIC => Ok(known(front, name)?.to_wire().iter().filter_map(Described::of_topic).collect()),
-        // Settings that hold for all nodes unless one has its own: there are none.
+        // There are no cluster-wide broker defaults.
         BROKER if name.is_empty() => Ok(Vec::new()),
         BROKER => {
             check_node(front, name)?;
@@ -196,7 +196,7 @@ pub(super) fn of_created(setting: &Setting) -> CreatableTopicConfigs {
     created.with_config_source(source_of(setting))
 }
 
-/// Why a client may not do something to the settings of a resource, if so.
+/// Returns the error code if the client is not authorized for an operation on a resource's settings.
 fn may_not<R: Rt>(front: &Front<R>, conn: &Conn<R>, operation: Operation, kind: i8, name: &str) -> Option<i16> {
     if kind == TOPIC {
         (!front.may(conn, operation, ResourceType::Topic, name)).then_some(codes::TOPIC_AUTHORIZATION_FAILED)
@@ -224,7 +224,7 @@ fn tell(version: i16, kind: i8, synonyms: bool, documented: bool, setting: &Desc
     told.with_config_type(setting.kind as i8).with_documentation(documented.then(|| text(setting.help)))
 }
 
-/// What has settings: topics and brokers.
+/// Handles ListConfigResources: topics and brokers.
 pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     /// Kinds of resource that Kafka knows: topics, brokers, their loggers, metrics of clients, groups.
     const KINDS: [i8; 5] = [TOPIC, BROKER, 8, 16, 32];
@@ -237,7 +237,7 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         return answered(request, &ListConfigResourcesResponse::default().with_error_code(codes::UNSUPPORTED_VERSION));
     }
     look_elsewhere(front).await;
-    // Version 0 asks for metrics of clients alone, of which there are none.
+    // Version 0 lists only client metrics resources, of which there are none.
     let is_asked = |kind: i8| request.header.version > 0 && (asked.resource_types.is_empty() || asked.resource_types.contains(&kind));
     let resource = |kind: i8, name: &str| ConfigResource::default().with_resource_type(kind).with_resource_name(text(name));
     let mut all = Vec::new();
@@ -250,7 +250,7 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
     answered(request, &ListConfigResourcesResponse::default().with_config_resources(all))
 }
 
-/// What is to be done to a setting.
+/// One operation on a setting.
 struct Change {
     name: String,
     operation: i8,
@@ -263,13 +263,13 @@ impl Change {
     }
 }
 
-/// Resources that a request has more than once: nothing is changed of them, as in Kafka.
+/// Returns the resources that appear more than once in a request. As in Kafka, they are rejected.
 fn repeated<'a>(resources: impl Iterator<Item = (i8, &'a StrBytes)>) -> BTreeSet<(i8, StrBytes)> {
     let mut seen = BTreeSet::new();
     resources.filter(|resource| !seen.insert(*resource)).map(|(kind, name)| (kind, name.clone())).collect()
 }
 
-/// Changes some settings.
+/// Handles IncrementalAlterConfigs.
 pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: IncrementalAlterConfigsRequest = decoded(request)?;
     look_elsewhere(front).await;
@@ -286,7 +286,7 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
     answered(request, &IncrementalAlterConfigsResponse::default().with_responses(responses))
 }
 
-/// Changes all settings: those that are not given go back to their defaults.
+/// Handles AlterConfigs: omitted settings revert to their defaults.
 pub(super) async fn alter_all<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AlterConfigsRequest = decoded(request)?;
     look_elsewhere(front).await;
@@ -327,7 +327,7 @@ async fn alter_one<R: Rt>(
     if let Some(change) = changes.iter().find(|change| change.operation != RESET && change.value.is_none()) {
         return Err(refused(codes::INVALID_REQUEST, &format!("{} has no value: delete it to have its default", change.name)));
     }
-    // Kafka's tools delete throttles of moves that nobody has set: what is not there is deleted at once.
+    // Deleting an unknown setting is a no-op: Kafka's tools delete reassignment throttles that were never set.
     let is_nothing = |change: &Change| change.operation == RESET && (*kind != TOPIC || find(&change.name).is_none());
     let changes: Vec<_> = changes.into_iter().filter(|change| !is_nothing(change)).collect();
     match *kind {
@@ -344,7 +344,7 @@ async fn alter_one<R: Rt>(
     alter_topic(front, request, ALTER_MAX).await.map_err(|failure| of_controller(&failure))
 }
 
-/// Checks a change of a topic against what this node knows.
+/// Validates a topic change against the local catalog.
 pub(super) fn check<R: Rt>(front: &Front<R>, request: &AlterTopic) -> Result<(), Refused> {
     let catalog = front.core.catalog.borrow();
     catalog.plan_alter(request, catalog.homes(front.core.homes())).map(drop).map_err(|error| of_controller(&error.failure()))
@@ -354,7 +354,7 @@ fn find(name: &str) -> Option<&'static Spec> {
     SPECS.iter().find(|spec| spec.name == name)
 }
 
-/// Nothing of a node can be changed while it runs.
+/// Rejects any change, because node settings are read-only at runtime.
 fn alter_node<R: Rt>(front: &Front<R>, name: &str, changes: &[Change]) -> Result<(), Refused> {
     if !name.is_empty() {
         check_node(front, name)?;
@@ -365,7 +365,7 @@ fn alter_node<R: Rt>(front: &Front<R>, name: &str, changes: &[Change]) -> Result
     Err(refused(codes::INVALID_REQUEST, &why))
 }
 
-/// A setting as it is to be.
+/// Returns the setting that results from a change.
 fn changed(now: &TopicSettings, Change { name, operation, value }: Change) -> Result<Setting, Refused> {
     let value = value.unwrap_or_default();
     let is_list = find(&name).is_none_or(|spec| type_of(spec) == Type::List);
@@ -384,7 +384,7 @@ fn changed(now: &TopicSettings, Change { name, operation, value }: Change) -> Re
     setting(&name, value)
 }
 
-/// A setting that is given this value. The catalog takes an empty one for the default, which is not what it means in Kafka.
+/// Builds a setting. An empty value is rejected unless it is the default, because the catalog, unlike Kafka, treats it as a reset.
 pub(super) fn setting(name: &str, value: String) -> Result<Setting, Refused> {
     if value.is_empty() && find(name).is_some_and(|spec| !spec.default.is_empty()) {
         return Err(refused(codes::INVALID_CONFIG, &format!("{name} has an empty value: leave it out, or delete it, to have its default")));
@@ -414,11 +414,11 @@ pub(super) async fn delete_records<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, 
     answered(request, &DeleteRecordsResponse::default().with_topics(topics))
 }
 
-/// Deletes the records of a partition before an offset; -1 means all that there are. The first offset that is left.
+/// Deletes a partition's records before `offset`, or all of them for -1. Returns the new log start offset.
 async fn delete_before<R: Rt>(front: &Rc<Front<R>>, topic: &str, partition: i32, offset: i64) -> Result<u64, i16> {
     let partition = u32::try_from(partition).map_err(|_| codes::UNKNOWN_TOPIC_OR_PARTITION)?;
     if front.core.catalog.borrow().topic(topic).is_some_and(|topic| !topic.settings.delete) {
-        // The topic promises the last value of each key.
+        // A compact-only topic must keep the last value of each key.
         return Err(codes::POLICY_VIOLATION);
     }
     let before = match u64::try_from(offset) {
@@ -434,7 +434,7 @@ async fn delete_before<R: Rt>(front: &Rc<Front<R>>, topic: &str, partition: i32,
     front.core.or_there(Kind::DeleteRecords, &request, here).await.map(|reply| reply.start_offset).map_err(|failure| codes::of(&failure))
 }
 
-/// Nodes as brokers.
+/// Handles DescribeCluster, listing nodes as brokers.
 pub(super) fn cluster<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     const BROKERS: i8 = 1;
     let asked: kafka_protocol::messages::DescribeClusterRequest = decoded(request)?;

@@ -1,4 +1,4 @@
-//! GetTelemetrySubscriptions (KIP-714): a client learns the id of its instance (`clientInstanceId()`), and that nobody wants its metrics, so it never pushes any.
+//! GetTelemetrySubscriptions (KIP-714): assigns the client instance id (`clientInstanceId()`) and subscribes to no metrics, so clients never push any.
 
 use super::{super::Front, answered, decoded};
 use crate::kafka::wire::{Request, WireError};
@@ -7,15 +7,15 @@ use kafka_protocol::messages::{GetTelemetrySubscriptionsRequest, GetTelemetrySub
 use millpond_runtime::Rt;
 use uuid::{Builder, Uuid};
 
-/// How often a client asks again whether its metrics are wanted, as Kafka's default is, in ms.
+/// Interval at which clients refresh their subscription, in ms; Kafka's default.
 const ASK_AGAIN_MS: i32 = 5 * 60 * 1000;
-/// Most bytes of metrics at a time; clients want to know even if there are none.
+/// Maximum size of a metrics push, in bytes. Clients require it even without a subscription.
 const BYTES_MAX: i32 = 1024 * 1024;
 
-/// Which metrics of a client are wanted: none.
+/// Handles GetTelemetrySubscriptions with an empty subscription.
 pub(super) fn subscriptions<R: Rt>(front: &Front<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: GetTelemetrySubscriptionsRequest = decoded(request)?;
-    // Whoever has none yet asks for one.
+    // A nil id requests a new one.
     let id = if asked.client_instance_id == Uuid::nil() { new_id(&front.core.rt) } else { asked.client_instance_id };
     let response = GetTelemetrySubscriptionsResponse::default().with_client_instance_id(id).with_push_interval_ms(ASK_AGAIN_MS);
     answered(request, &response.with_telemetry_max_bytes(BYTES_MAX).with_delta_temporality(true))

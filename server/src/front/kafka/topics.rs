@@ -1,4 +1,4 @@
-//! CreateTopics and DeleteTopics, topic by topic: whoever sends several has each answered for itself.
+//! CreateTopics and DeleteTopics, with one result per topic.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -28,26 +28,26 @@ use prost::Message;
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 use uuid::Uuid;
 
-/// How long one tries to reach the node that leads the catalog, whatever the client allows.
+/// Maximum time to retry a catalog change, regardless of the client's timeout.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(5);
-/// How long one waits between two tries.
+/// Delay between attempts.
 const TRY_EVERY: Duration = Duration::from_millis(50);
 
-/// What an answer takes, in bytes: each topic is told with its settings, as long as there is room.
+/// Estimates the memory of a response that includes each topic's settings, in bytes.
 pub(super) fn weigh(request: &Request) -> usize {
     let topics = decoded::<CreateTopicsRequest>(request).map_or(0, |asked| asked.topics.len());
     topics * SPECS.len() * settings::SETTING_BYTES
 }
 
-/// How long a client allows for a change.
+/// Returns the client's timeout, capped at the server's maximum.
 pub(super) fn allowed(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(CHANGE_MAX)
 }
 
-/// How a change is tried.
+/// Retry state of a catalog change.
 struct Tries {
     until: Nanos,
-    /// It is not known what came of one of the tries.
+    /// Whether the outcome of an earlier attempt is unknown.
     in_doubt: bool,
 }
 
@@ -56,8 +56,9 @@ impl Tries {
         Self { until: front.core.rt.mono().saturating_add(allowed.as_nanos() as u64), in_doubt: false }
     }
 
-    /// Whether a change that failed in this way is to be tried again, now that some time has gone by: nobody led, it is not known what came of it,
-    /// or less was known here than there, which is learnt.
+    /// Decides whether to retry after a failure, and backs off if so.
+    ///
+    /// Retriable failures are a missing leader, an unknown outcome and a stale local catalog, which is refreshed first.
     async fn again<R: Rt>(&mut self, front: &Rc<Front<R>>, failure: &Failure) -> bool {
         let core = &front.core;
         self.in_doubt |= failure.code() == Code::MaybeDone;
@@ -73,9 +74,9 @@ impl Tries {
     }
 }
 
-/// Makes a change of the catalog, as Kafka's brokers do: whoever is asked has it made where that is possible, and tries within `allowed` while
-/// nobody leads, or somebody has been asked and does not answer. So it must do no harm to make it twice; `request` is told whether it may have been made
-/// before. What it came to is told in our own words.
+/// Makes a catalog change, forwarding it to the catalog's leader as Kafka's brokers do.
+///
+/// Retries within `timeout` while there is no leader or no response, so the change must be idempotent. The argument of `request` is true if an earlier attempt may have succeeded. Returns the native response.
 pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
     front: &Rc<Front<R>>,
     (kind, request): (Kind, impl Fn(bool) -> Q),
@@ -93,7 +94,7 @@ pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
     }
 }
 
-/// Creates a topic, wherever the catalog is led. What is told of it: its id, settings, and partitions with their replicas.
+/// Creates a topic through the catalog's leader. Returns its id, settings, partitions and replicas.
 pub(super) async fn create_topic<R: Rt>(front: &Rc<Front<R>>, request: CreateTopic, allowed: Duration) -> Result<TopicInfo, Failure> {
     let partition = |p: &crate::catalog::Partition| PartitionInfo {
         replicas: p.nodes().into_iter().map(|node_id| ReplicaInfo { id: 0, node_id }).collect(),
@@ -106,20 +107,20 @@ pub(super) async fn create_topic<R: Rt>(front: &Rc<Front<R>>, request: CreateTop
         ..TopicInfo::default()
     };
     let told = |changed: Changed| TopicReply { topic: changed.topic.map(info), changed: changed.changed };
-    // By the number a topic that an unanswered try has made is told from one that was there; by the epoch one that is late on its way brings back nothing.
+    // `attempt` distinguishes a topic created by an earlier attempt from an existing one. `as_of` keeps a delayed request from recreating a deleted topic.
     let attempt = front.core.rt.rand().max(1);
     let asked = |_| CreateTopic { attempt, as_of: front.core.catalog.borrow().epoch(), ..request.clone() };
     let made = change(front, (Kind::CreateTopic, asked), (Change::Create, told), allowed).await?;
     Ok(made.topic.unwrap_or_default())
 }
 
-/// Changes a topic, wherever the catalog is led.
+/// Alters a topic through the catalog's leader.
 pub(super) async fn alter_topic<R: Rt>(front: &Rc<Front<R>>, request: AlterTopic, allowed: Duration) -> Result<(), Failure> {
     let alter = (Change::Alter, |changed: Changed| TopicReply { topic: None, changed: changed.changed });
     change(front, (Kind::AlterTopic, |_| request.clone()), alter, allowed).await.map(drop)
 }
 
-/// Deletes the topic that has this name, and this number if one is given, wherever the catalog is led.
+/// Deletes a topic through the catalog's leader. If `number` is given, the topic's id must match.
 async fn delete_topic<R: Rt>(front: &Rc<Front<R>>, name: &str, number: Option<u64>, allowed: Duration) -> Result<(), Failure> {
     let known = || number.unwrap_or_else(|| front.core.catalog.borrow().topic(name).map_or(0, |topic| topic.topic_id));
     let (mut tries, mut id) = (Tries::within(front, allowed), known());
@@ -128,13 +129,13 @@ async fn delete_topic<R: Rt>(front: &Rc<Front<R>>, name: &str, number: Option<u6
         let here = front.core.change(Change::Delete(request.clone())).await.map(|_| Done {});
         let Err(failure) = front.core.or_there(Kind::DeleteTopic, &request, here).await else { return Ok(()) };
         if tries.in_doubt && id != 0 && matches!(failure.code(), Code::UnknownTopic | Code::Outdated) {
-            // The one that was meant is gone: an unanswered try has deleted it, or somebody else.
+            // The topic was deleted by an earlier attempt or by another client.
             return Ok(());
         }
         if !tries.again(front, &failure).await {
             return Err(failure);
         }
-        // One that is not known was not deleted.
+        // An attempt without a known topic id cannot have deleted anything.
         tries.in_doubt &= id != 0;
         if !tries.in_doubt {
             id = known();
@@ -177,7 +178,7 @@ pub(super) fn named_twice() -> Refused {
 }
 
 async fn create_one<R: Rt>(front: &Rc<Front<R>>, topic: &CreatableTopic, dry_run: bool, allowed: Duration) -> Result<TopicInfo, Refused> {
-    // Kafka finds wrong names, topics that exist and wrong settings before wrong numbers: those are looked for by a dry run.
+    // Kafka reports invalid names, existing topics and invalid settings before invalid counts, so find those with a dry run.
     let numbers = numbers(topic);
     let (partitions, replication) = numbers.as_ref().map_or((0, 0), |numbers| *numbers);
     let request = CreateTopic {
@@ -191,11 +192,11 @@ async fn create_one<R: Rt>(front: &Rc<Front<R>>, topic: &CreatableTopic, dry_run
     };
     let made = create_topic(front, request, allowed).await.map_err(|failure| of_controller(&failure))?;
     numbers?;
-    // One that was not made has no id, as Kafka has it.
+    // As in Kafka, a dry run returns no topic id.
     Ok(if dry_run { TopicInfo { topic_id: 0, ..made } } else { made })
 }
 
-/// How many partitions and replicas are asked for; 0 for the default, which is -1 in Kafka's protocol.
+/// Returns the requested partition count and replication factor; 0 for the default, which is -1 in Kafka's protocol.
 fn numbers(topic: &CreatableTopic) -> Result<(u32, u32), Refused> {
     let (partitions, replicas) = (topic.num_partitions, i32::from(topic.replication_factor));
     if !topic.assignments.is_empty() && (partitions, replicas) != (-1, -1) {
@@ -234,9 +235,9 @@ fn describe_created<R: Rt>(
     if !may_see {
         return result.with_topic_config_error_code(codes::TOPIC_AUTHORIZATION_FAILED).with_configs(None);
     }
-    // A partition without replicas is one that a node has alone.
+    // An unreplicated partition lists no replicas and counts as one.
     let replicas = made.partitions.first().map_or(-1, |p| p.replicas.len().max(1) as i16);
-    // Settings for which there is no room are not told: who wants them asks for them.
+    // Settings that exceed the response budget are omitted; the client can describe them separately.
     let configs = room.take(made.settings.len() * settings::SETTING_BYTES).then(|| made.settings.iter().map(settings::of_created));
     result.with_num_partitions(made.partitions.len() as i32).with_replication_factor(replicas).with_configs(configs.map(Iterator::collect))
 }
@@ -293,7 +294,7 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
         } else {
             Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "it may not be deleted by this client"))
         };
-        // Who named it by its id learns its name only with the right to see it.
+        // A client that gave only the id gets the name only if it may describe the topic.
         let may_see = id.is_nil() || front.may(conn, Operation::Describe, ResourceType::Topic, &name);
         responses.push(result(may_see.then_some(name)).with_topic_id(id).with_outcome(done));
     }

@@ -1,9 +1,6 @@
-//! Transactions: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn; what is told of them: DescribeProducers, DescribeTransactions,
-//! ListTransactions; and WriteTxnMarkers, for those that hang.
+//! Transaction APIs: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn, DescribeProducers, DescribeTransactions, ListTransactions, and WriteTxnMarkers for hanging transactions.
 //!
-//! Both protocols are spoken. In the second one (KIP-890), of which a client learns by the feature `transaction.version`, a batch or a commit brings its partition or
-//! group into the transaction by itself, and each end begins an epoch. In the first one a client says beforehand where it writes; whether it has is looked at with the first
-//! batch, so that what comes after the end of a transaction is not taken for a part of the next one.
+//! Both protocol versions are supported. In version 2 (KIP-890), advertised as the feature `transaction.version`, a batch or offset commit adds its partition or group implicitly, and every EndTxn bumps the epoch. In version 1 the client adds them beforehand. That is verified on the first batch, so that a late write cannot join the next transaction.
 
 use super::{
     super::{
@@ -48,29 +45,28 @@ use std::{
     rc::Rc,
 };
 
-/// From these versions on the second protocol is spoken.
+/// First API versions that use transaction protocol version 2.
 const PRODUCE_JOINS_SINCE: i16 = 12;
 const COMMIT_JOINS_SINCE: i16 = 5;
 const END_BEGINS_EPOCH_SINCE: i16 = 5;
-/// From these versions on a client knows that it was taken the place of (KIP-588).
+/// First API versions that support `PRODUCER_FENCED` (KIP-588).
 const INIT_KNOWS_FENCED_SINCE: i16 = 4;
 const KNOWS_FENCED_SINCE: i16 = 2;
-/// From this version on a producer can be told to give its transaction up and go on (KIP-890).
+/// First Produce version that supports `TRANSACTION_ABORTABLE` (KIP-890).
 const PRODUCE_KNOWS_ABORTABLE_SINCE: i16 = 11;
 const TRANSACTION_ABORTABLE: i16 = 120;
-/// Most transactions that hang and are given up by one request: all coordinators are asked for each.
+/// Maximum hanging transactions aborted per request; each needs a query to all coordinators.
 const HANGING_PER_REQUEST_MAX: usize = 100;
 
-/// What a producer of a partition takes in an answer, in bytes; and a transactional id.
+/// Estimated response memory per producer of a partition and per transactional id, in bytes.
 const PRODUCER_BYTES: usize = 128;
 const TRANSACTION_BYTES: usize = 512;
 
-/// The second protocol is spoken by all nodes.
+/// All nodes support transaction protocol version 2.
 const FEATURES: &[Feature<'static>] = &[Feature { name: "transaction.version", min: 0, max: 2 }];
 const FINALIZED: &[Feature<'static>] = &[Feature { name: "transaction.version", min: 2, max: 2 }];
 
-/// Tells a client that the second protocol is spoken, if it can bear to be told: librdkafka before 2.2 cannot read tagged fields in this answer
-/// (confluentinc/librdkafka#4278).
+/// Advertises transaction protocol version 2 to clients that can parse it. librdkafka before 2.2 cannot read tagged fields in this response (confluentinc/librdkafka#4278).
 pub(super) fn with_features<'a>(response: ApiVersionsResponse<'a>, name: &str, version: &str) -> ApiVersionsResponse<'a> {
     let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
     let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
@@ -80,7 +76,7 @@ pub(super) fn with_features<'a>(response: ApiVersionsResponse<'a>, name: &str, v
     ApiVersionsResponse { supported_features: FEATURES, finalized_features_epoch: 1, finalized_features: FINALIZED, ..response }
 }
 
-/// What an answer takes, in bytes.
+/// Estimates the memory of a response, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     if request.api.key == versions::LIST_TRANSACTIONS.key {
         return front.core.groups_here() * front.core.cores() * TRANSACTION_BYTES;
@@ -90,11 +86,11 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
     partitions * POSITION_BYTES + millpond_log::producers::PRODUCERS_MAX.min(partitions * 1_000) * PRODUCER_BYTES
 }
 
-/// An id for a producer, with or without transactions.
+/// Handles InitProducerId for idempotent and transactional producers.
 pub(super) async fn init<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: InitProducerIdRequest = decoded(request)?;
     let none = InitProducerIdResponse::default().with_producer_id(ProducerId(-1)).with_producer_epoch(-1);
-    // Both or neither are named.
+    // Producer id and epoch must be given together or not at all.
     let is_torn = (asked.producer_id.0 == -1) != (asked.producer_epoch == -1);
     let Some(TransactionalId(id)) = &asked.transactional_id else {
         if !front.may_write_somewhere(conn) {
@@ -119,7 +115,7 @@ pub(super) async fn init<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         return answered(request, &none.with_error_code(codes::INVALID_REQUEST));
     }
     let timeout_ms = u32::try_from(asked.transaction_timeout_ms).unwrap_or(0);
-    // What is below zero is no producer's.
+    // A negative id maps to one that no producer has.
     let known = (asked.producer_epoch != -1).then(|| (u64::try_from(asked.producer_id.0).unwrap_or(u64::MAX), asked.producer_epoch));
     let knows_fenced = request.header.version >= INIT_KNOWS_FENCED_SINCE;
     let response = match front.core.init_transactions(id.to_string(), timeout_ms, known).await {
@@ -130,16 +126,16 @@ pub(super) async fn init<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
     answered(request, &response)
 }
 
-/// Whether a client may have transactions of this id.
+/// Whether a client may use this transactional id.
 pub(super) fn may_write<R: Rt>(front: &Front<R>, conn: &Conn<R>, id: &str) -> bool {
     front.may(conn, Operation::Write, ResourceType::TransactionalId, id)
 }
 
-/// Who speaks, and for which transactional id.
+/// Builds a join request with the producer's identity and no participants.
 fn join(id: &str, producer_id: ProducerId, epoch: i16, add: bool) -> JoinTransaction {
     JoinTransaction {
         transactional_id: id.to_owned(),
-        // What is below zero is nobody's.
+        // A negative id maps to one that no producer has.
         producer_id: u64::try_from(producer_id.0).unwrap_or(u64::MAX),
         epoch: u32::try_from(epoch).unwrap_or(u32::MAX),
         add,
@@ -147,7 +143,7 @@ fn join(id: &str, producer_id: ProducerId, epoch: i16, add: bool) -> JoinTransac
     }
 }
 
-/// What came of asking a coordinator.
+/// Maps the coordinator's result to an error code.
 fn code_of(joined: Result<JoinTransactionReply, millpond_wire::messages::Failure>, knows_fenced: bool) -> i16 {
     match joined.map(|reply| Refusal::try_from(reply.refusal)) {
         Ok(refusal) => codes::of_refusal(refusal.unwrap_or(Refusal::Invalid), knows_fenced),
@@ -155,7 +151,7 @@ fn code_of(joined: Result<JoinTransactionReply, millpond_wire::messages::Failure
     }
 }
 
-/// Partitions come into a transaction, all or none of them.
+/// Handles AddPartitionsToTxn, adding all partitions or none.
 pub(super) async fn add_partitions<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AddPartitionsToTxnRequest = decoded(request)?;
     let topics = &asked.v3_and_below_topics;
@@ -185,7 +181,7 @@ pub(super) async fn add_partitions<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, 
     answered(request, &AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(topics.collect()))
 }
 
-/// A group comes into a transaction.
+/// Handles AddOffsetsToTxn.
 pub(super) async fn add_offsets<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AddOffsetsToTxnRequest = decoded(request)?;
     let whole = JoinTransaction {
@@ -202,7 +198,7 @@ pub(super) async fn add_offsets<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, req
     answered(request, &AddOffsetsToTxnResponse::default().with_error_code(code))
 }
 
-/// A transaction ends: answered when it has everywhere.
+/// Handles EndTxn and responds once all participants have ended the transaction.
 pub(super) async fn end<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: EndTxnRequest = decoded(request)?;
     let version = request.header.version;
@@ -221,7 +217,7 @@ pub(super) async fn end<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &R
     answered(request, &response)
 }
 
-/// Positions are kept as part of a transaction.
+/// Handles TxnOffsetCommit.
 pub(super) async fn commit_offsets<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: TxnOffsetCommitRequest = decoded(request)?;
     let adds = request.header.version >= COMMIT_JOINS_SINCE;
@@ -260,7 +256,7 @@ pub(super) async fn commit_offsets<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, 
             }
         }
     }
-    // They are kept together or not at all.
+    // The offsets are committed atomically, so they must fit in one batch.
     let is_small = some.len() <= POSITIONS_PER_COMMIT_MAX && metadata <= METADATA_PER_COMMIT_BYTES_MAX;
     let kept = if let Some(code) = may_not {
         Err(code)
@@ -270,7 +266,7 @@ pub(super) async fn commit_offsets<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, 
         Err(code)
     } else {
         match groups::outcome(front.core.commit_in_transaction(join, speaker, some).await) {
-            // This API knows of generations alone.
+            // This API has only the generation error for these cases.
             Err(codes::STALE_MEMBER_EPOCH | codes::GROUP_ID_NOT_FOUND) => Err(codes::ILLEGAL_GENERATION),
             Err(code) => Err(code),
             Ok(Err(refusal)) => Err(codes::of_refusal(refusal, false)),
@@ -289,8 +285,9 @@ pub(super) async fn commit_offsets<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, 
     answered(request, &TxnOffsetCommitResponse::default().with_topics(topics.collect()))
 }
 
-/// For each batch of a request, in order: the last transaction of its producer that had ended in its partition before it was made sure that it is part of the one
-/// that is open; or the code of why it is not. Nothing for a request without a transactional id.
+/// Verifies that the batches of a produce request belong to an open transaction.
+///
+/// Returns, for each batch in order, the number of the producer's last transaction that had ended in the partition before the check, or an error code. Empty for a request without a transactional id.
 pub(super) async fn join_of<R: Rt>(
     front: &Rc<Front<R>>,
     conn: &Conn<R>,
@@ -309,7 +306,7 @@ pub(super) async fn join_of<R: Rt>(
         }
     }
     let who = whose.iter().find_map(|whose| *whose);
-    // What is not of a transaction needs no leave.
+    // Non-transactional batches need no verification.
     let Some((producer_id, epoch)) = who else { return vec![Ok(0); parts.len()] };
     let known = front.core.producer_in(&parts, u64::try_from(producer_id).unwrap_or(u64::MAX)).await;
     let producer = TransactionalProducer { transactional_id: id.to_string().into(), producer_id, epoch };
@@ -318,7 +315,7 @@ pub(super) async fn join_of<R: Rt>(
     let is_open = |view: &Option<ProducerView>| is_confirmed && view.is_some_and(|view| view.open.is_some() && view.epoch == epoch);
     let mut by_topic: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
     for ((topic, partition), view) in parts.iter().zip(&known) {
-        // What does not live here is told so when it is appended.
+        // Partitions that are not led here fail later, in the append.
         if view.as_ref().is_ok_and(|view| !is_open(view)) && !denied.contains(*topic) {
             by_topic.entry(topic).or_default().insert(*partition);
         }
@@ -333,7 +330,7 @@ pub(super) async fn join_of<R: Rt>(
         let join = join(id, ProducerId(producer_id), epoch, add);
         let joined = front.core.join_transaction(&JoinTransaction { partitions: by_topic.into_iter().map(one).collect(), ..join }).await;
         code = match joined.map(|reply| Refusal::try_from(reply.refusal)) {
-            // A client tries again after this one, whatever its version.
+            // Clients of all versions retry this code.
             Ok(Ok(Refusal::Concurrent | Refusal::Full | Refusal::Unknown)) | Err(_) => codes::NOT_ENOUGH_REPLICAS,
             Ok(Ok(Refusal::State)) if version >= PRODUCE_KNOWS_ABORTABLE_SINCE => TRANSACTION_ABORTABLE,
             Ok(Ok(Refusal::State)) => codes::INVALID_TXN_STATE,
@@ -344,7 +341,7 @@ pub(super) async fn join_of<R: Rt>(
         }
     }
     let one = |(view, whose): (Result<Option<ProducerView>, _>, Option<(i64, i16)>)| match view {
-        // There is one producer to a transaction, and only that one was asked for.
+        // A transaction has one producer, and only that one was verified.
         _ if whose.is_some() && whose != who => Err(codes::INVALID_TXN_STATE),
         Ok(view) if is_open(&view) || code == codes::NONE => Ok(view.map_or(0, |view: ProducerView| view.ended)),
         Ok(_) => Err(code),
@@ -353,7 +350,7 @@ pub(super) async fn join_of<R: Rt>(
     known.into_iter().zip(whose).map(one).collect()
 }
 
-/// What partitions that this node leads know of producers.
+/// Handles DescribeProducers for partitions that this node leads.
 pub(super) async fn describe_producers<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let mut asked: DescribeProducersRequest = decoded(request)?;
     let denied = front.withhold(conn, (Operation::Read, ResourceType::Topic), &mut asked.topics, |topic| &topic.name);
@@ -365,7 +362,7 @@ pub(super) async fn describe_producers<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<
     let producer = |(id, view): (i64, ProducerView)| {
         let state = ProducerState::default().with_producer_id(ProducerId(id)).with_producer_epoch(view.epoch.into());
         let state = state.with_last_sequence(view.last_sequence.unwrap_or(-1)).with_last_timestamp(view.last_seen_ms);
-        // What stands there in markers is the number of a transaction; -1 where none has ended, as Kafka has it.
+        // Markers store the transaction number as the coordinator epoch; -1 if none has ended, as in Kafka.
         let state = state.with_coordinator_epoch(if view.ended > 0 { view.ended } else { -1 });
         state.with_current_txn_start_offset(view.open.map_or(-1, |first| first.0 as i64))
     };
@@ -388,7 +385,7 @@ pub(super) async fn describe_producers<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<
     answered(request, &DescribeProducersResponse::default().with_topics(topics.chain(denied).collect()))
 }
 
-/// Gives up transactions that hang, which is what operators ask for by this (`kafka-transactions abort`): nodes among themselves have markers of their own.
+/// Handles WriteTxnMarkers, which only aborts hanging transactions (`kafka-transactions abort`). Nodes send their own markers over the native protocol.
 pub(super) async fn write_markers<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: WriteTxnMarkersRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::Alter) || front.may_cluster(conn, Operation::ClusterAction);
@@ -412,9 +409,9 @@ pub(super) async fn write_markers<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, r
     answered(request, &WriteTxnMarkersResponse::default().with_markers(markers))
 }
 
-/// Ends what a producer has open in one partition, if nobody else will. Whoever asks has looked (DescribeProducers), and nothing has ended since.
+/// Aborts a producer's hanging transaction in one partition, provided that none has ended since the caller ran DescribeProducers.
 async fn write_marker<R: Rt>(front: &Rc<Front<R>>, marker: &WritableTxnMarker, topic: &str, index: i32, left: &mut usize) -> i16 {
-    // That one takes effect is for its coordinator to decide, which tells it otherwise.
+    // Only the coordinator may commit, and it does not use this API.
     if marker.transaction_result {
         return codes::INVALID_REQUEST;
     }
@@ -449,7 +446,7 @@ async fn write_marker<R: Rt>(front: &Rc<Front<R>>, marker: &WritableTxnMarker, t
     }
 }
 
-/// What becomes of transactions that this node looks after.
+/// Handles DescribeTransactions for ids that this node coordinates.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeTransactionsRequest = decoded(request)?;
     let mut states = Vec::with_capacity(asked.transactional_ids.len());
@@ -477,7 +474,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     answered(request, &DescribeTransactionsResponse::default().with_transaction_states(states))
 }
 
-/// Which transactional ids this node looks after.
+/// Handles ListTransactions for ids that this node coordinates.
 pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: ListTransactionsRequest = decoded(request)?;
     let pattern = match asked.transactional_id_pattern.as_deref().filter(|text| !text.is_empty()).map(pattern::whole).transpose() {
@@ -517,7 +514,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_that_cannot_bear_it_are_told_no_features() {
+    fn features_are_hidden_from_old_librdkafka() {
         let told = |name, version| !with_features(ApiVersionsResponse::new(&[]), name, version).finalized_features.is_empty();
         assert!(
             told("apache-kafka-java", "4.1.0") && told("librdkafka", "2.2.0") && told("librdkafka", "2.16.1-dev") && told("aiokafka", "")

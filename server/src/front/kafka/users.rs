@@ -1,7 +1,6 @@
-//! Users and what is kept of their passwords: DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
+//! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
 //!
-//! What is asked of one user is done together or not at all, and answered for itself, as in Kafka. The tools send the password salted, never itself; keys
-//! are derived from that here, and only those are kept.
+//! As in Kafka, the changes to one user are atomic and get one result. Clients send only the salted password, and only the keys derived from it are stored.
 
 use super::{
     super::{Front, conn::Conn, requests::look_elsewhere},
@@ -27,17 +26,17 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{AlterUser, Done, Failure, Kind, UserCredential};
 use std::{collections::BTreeMap, rc::Rc};
 
-/// A user in an answer, in bytes: as a message and as its bytes.
+/// Estimated memory per user in a response, decoded plus encoded, in bytes.
 const USER_BYTES: usize = 1024;
 /// Longest salted password, in bytes; those of Kafka's tools are as long as a digest.
 const SALTED_BYTES_MAX: usize = 128;
 
-/// What an answer takes, in bytes.
+/// Estimates the memory of a response, in bytes.
 pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
     front.core.catalog.borrow().users().count() * USER_BYTES
 }
 
-/// Which users there are, and by which mechanisms they log in.
+/// Handles DescribeUserScramCredentials: users and their mechanisms.
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeUserScramCredentialsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
@@ -76,10 +75,10 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     answered(request, &DescribeUserScramCredentialsResponse::default().succeeded().with_results(results))
 }
 
-/// What is asked of one user: what is to be kept and forgotten, or why not.
+/// The credential changes for one user, or the first error.
 type Wanted = Result<AlterUser, (i16, &'static str)>;
 
-/// Changes what is kept of users, one after the other.
+/// Handles AlterUserScramCredentials, one user at a time.
 pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AlterUserScramCredentialsRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::Alter);
@@ -115,7 +114,7 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
 
 const NOT_THERE: (i16, &str) = (codes::RESOURCE_NOT_FOUND, "there is no such user, or he has no password for this mechanism");
 
-/// Adds to what is asked of a user: a credential, or that it is to be forgotten. Whoever is refused once stays so.
+/// Adds an upsert or a deletion to a user's changes. The first error for a user is final.
 fn want(
     users: &mut BTreeMap<StrBytes, Wanted>,
     name: &StrBytes,
@@ -144,7 +143,7 @@ fn want(
     *wanted = Err(refused);
 }
 
-/// What is kept of a password that came salted.
+/// Derives the stored credential from a salted password.
 fn derived(mechanism: Mechanism, asked: &ScramCredentialUpsertion) -> Result<UserCredential, (i16, &'static str)> {
     let refuse = |why| Err((codes::UNACCEPTABLE_CREDENTIAL, why));
     let Some(iterations) = u32::try_from(asked.iterations).ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)) else {
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_salted_is_kept_as_keys() {
+    fn keys_are_derived_from_salted_password() {
         let mechanism = Mechanism::ScramSha256;
         let kept = derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).expect("it may be kept");
         let own = Credential::of_salted(mechanism, &[7; 32], b"salt".to_vec(), 4_096);
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn one_fault_of_a_user_refuses_all_that_is_asked_of_him() {
+    fn one_error_rejects_all_changes_of_a_user() {
         let keep = |mechanism: Mechanism| derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).map(Some);
         let refused = |users: &BTreeMap<StrBytes, Wanted>| users[&text("u")].as_ref().map_err(|(code, _)| *code).cloned();
         let mut users = BTreeMap::new();

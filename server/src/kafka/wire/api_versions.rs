@@ -1,4 +1,4 @@
-//! ApiVersions, 0 to 4: which APIs a server speaks, and in which versions. The first thing that clients ask.
+//! ApiVersions, versions 0 to 4: the APIs and versions a server supports. Clients send this request first.
 //!
 //! ```text
 //!   request, 0 to 2:  nothing
@@ -10,8 +10,7 @@
 //!                     2 finalized features, array of | name | max i16 | min i16 | tags |
 //! ```
 //!
-//! Flexible from 3 on, except for the header of the answer. Version 4 differs from 3 in that features whose lowest version is 0 are told
-//! (KAFKA-17011). Kafka's schemas: ApiVersionsRequest, ApiVersionsResponse.
+//! Flexible from version 3, except for the response header. Version 4 also reports features whose minimum version is 0 (KAFKA-17011). Kafka's schemas: ApiVersionsRequest, ApiVersionsResponse.
 
 use super::{
     Api, Reader, StrBytes, WireError, Writer,
@@ -20,17 +19,17 @@ use super::{
 };
 use bytes::Bytes;
 
-/// The error of an answer to a version that is not spoken.
+/// Error code for an unsupported request version.
 pub const UNSUPPORTED_VERSION: i16 = 35;
 /// The epoch of finalized features that are not known.
 pub const EPOCH_UNKNOWN: i64 = -1;
 
-/// What a client asks.
+/// Body of an ApiVersions request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiVersionsRequest {
-    /// What its library is called, empty below version 3. Kafka wants letters, digits, dots and dashes (KIP-511); that is not checked here.
+    /// Name of the client library, empty below version 3. Kafka allows only letters, digits, dots and dashes (KIP-511); that is not checked here.
     pub client_software_name: StrBytes,
-    /// The version of its library, empty below version 3.
+    /// Version of the client library, empty below version 3.
     pub client_software_version: StrBytes,
 }
 
@@ -49,10 +48,10 @@ impl ApiVersionsRequest {
     }
 }
 
-/// A feature of the whole cluster (KIP-584), and its versions: those that a server can do, or those that are agreed on.
+/// A cluster-wide feature (KIP-584) with its supported or finalized version range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature<'a> {
-    /// Kafka's name of it, as `transaction.version`.
+    /// Kafka's name for the feature, such as `transaction.version`.
     pub name: &'a str,
     /// The lowest version.
     pub min: i16,
@@ -60,25 +59,25 @@ pub struct Feature<'a> {
     pub max: i16,
 }
 
-/// What a server answers.
+/// Body of an ApiVersions response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiVersionsResponse<'a> {
     /// 0, or [`UNSUPPORTED_VERSION`].
     pub error_code: i16,
-    /// The APIs that it has handlers for.
+    /// The APIs the server has handlers for.
     pub apis: &'a [Api],
-    /// How long the client is not listened to, in milliseconds (KIP-219).
+    /// Time for which the client is throttled, in milliseconds (KIP-219).
     pub throttle_time_ms: i32,
-    /// What it can do.
+    /// Features the server supports.
     pub supported_features: &'a [Feature<'a>],
-    /// Which edition of the finalized features it is, or [`EPOCH_UNKNOWN`].
+    /// Epoch of the finalized features, or [`EPOCH_UNKNOWN`].
     pub finalized_features_epoch: i64,
-    /// What is agreed on.
+    /// Features finalized for the cluster.
     pub finalized_features: &'a [Feature<'a>],
 }
 
 impl<'a> ApiVersionsResponse<'a> {
-    /// An answer with these APIs and nothing else.
+    /// Creates a response that lists `apis` and no features.
     #[must_use]
     pub fn new(apis: &'a [Api]) -> Self {
         Self {
@@ -91,8 +90,7 @@ impl<'a> ApiVersionsResponse<'a> {
         }
     }
 
-    /// The frame that answers a version which is not spoken: of version 0, which every client reads, with the range to choose from
-    /// (KIP-511).
+    /// Encodes the response to an unsupported request version: version 0, which every client can read, with the supported range (KIP-511).
     #[must_use]
     pub fn unsupported(correlation_id: i32) -> Vec<Bytes> {
         let this = Self { error_code: UNSUPPORTED_VERSION, ..Self::new(&[versions::API_VERSIONS]) };

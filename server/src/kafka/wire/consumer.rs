@@ -1,5 +1,4 @@
-//! What consumers tell each other through a group of theirs: what they subscribe to, and what each shall read (`ConsumerProtocolSubscription`,
-//! `ConsumerProtocolAssignment`). A coordinator passes it on as it is; this is for those who look.
+//! The embedded consumer protocol: subscriptions and assignments (`ConsumerProtocolSubscription`, `ConsumerProtocolAssignment`). The coordinator forwards them as opaque bytes; this module is for code that inspects them.
 //!
 //! ```text
 //!   | version i16 | topics: [string]                   | more ... |   a subscription
@@ -13,7 +12,7 @@ use millpond_wire::messages::TopicPartitions;
 const PARTITIONS: &str = "assigned partitions";
 const TOPICS: &str = "topics of a subscription";
 
-/// The partitions of an assignment, whatever follows them. No bytes are none, as of a member that was given nothing.
+/// Decodes the partitions of an assignment, ignoring later fields. Empty input is an empty assignment.
 pub fn assigned(bytes: &Bytes) -> Result<Vec<TopicPartitions>, WireError> {
     if bytes.is_empty() {
         return Ok(Vec::new());
@@ -34,7 +33,7 @@ pub fn assigned(bytes: &Bytes) -> Result<Vec<TopicPartitions>, WireError> {
     Ok(all)
 }
 
-/// An assignment of these partitions, in the oldest version, which all can read.
+/// Encodes an assignment in version 0, which every client can read.
 #[must_use]
 pub fn assignment(parts: &[TopicPartitions]) -> Bytes {
     let mut w = Writer::new(false);
@@ -49,7 +48,7 @@ pub fn assignment(parts: &[TopicPartitions]) -> Bytes {
     std::mem::take(w.raw()).freeze()
 }
 
-/// The topics of a subscription, whatever follows them.
+/// Decodes the topics of a subscription, ignoring later fields.
 pub fn subscribed(bytes: &Bytes) -> Result<Vec<String>, WireError> {
     let mut r = Reader::new(bytes.clone(), false);
     r.i16("version of a subscription")?;

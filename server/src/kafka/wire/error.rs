@@ -1,29 +1,30 @@
-//! What can be wrong with bytes that claim to be Kafka's protocol.
+//! Errors of the Kafka protocol codec.
 
-/// Why bytes of a client are not a message that we take. No variant is our own fault except [`WireError::Encode`]; a connection that such
-/// bytes came from cannot be read on, except after [`WireError::Version`], as the frame around it was whole.
+/// Error decoding a request or encoding a response.
 ///
-/// `what` is the name of the field in Kafka's message schemas, `at` counts bytes from the beginning of what was given to be read.
+/// Only [`WireError::Encode`] is the server's fault. After a decoding error the connection cannot be read further, except after [`WireError::Version`], whose frame was intact.
+///
+/// `what` is the field name in Kafka's message schemas, and `at` is a byte offset into the input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// A frame of no bytes, or of fewer than none.
+    /// A zero or negative frame length.
     #[error("a frame of {0} bytes cannot be; is the other side speaking another protocol?")]
     FrameLength(i32),
     /// A frame longer than this side accepts.
     #[error("a frame of {claimed} bytes, at most {limit} are accepted; is the other side speaking another protocol?")]
     FrameTooLarge {
-        /// What its length says, in bytes.
+        /// The declared length, in bytes.
         claimed: usize,
-        /// What is accepted, in bytes.
+        /// The limit, in bytes.
         limit: usize,
     },
-    /// The bytes ended before the value did.
+    /// The input ended within a value.
     #[error("{what}: {wanted} bytes wanted at byte {at}, {left} left")]
     Short {
-        /// What was being read.
+        /// The field being read.
         what: &'static str,
-        /// Byte at which it would begin.
+        /// Offset of the value.
         at: usize,
         /// Bytes wanted.
         wanted: usize,
@@ -33,11 +34,11 @@ pub enum WireError {
     /// A length or a count below zero that does not mean null.
     #[error("{what}: a length of {length} before byte {at} cannot be")]
     Length {
-        /// What was being read.
+        /// The field being read.
         what: &'static str,
         /// Byte after the length.
         at: usize,
-        /// What was found.
+        /// The invalid length.
         length: i32,
     },
     /// More elements than the bytes that are left can hold.
@@ -47,31 +48,31 @@ pub enum WireError {
         what: &'static str,
         /// Byte after the count.
         at: usize,
-        /// How many are announced.
+        /// The declared element count.
         count: usize,
         /// Bytes of the shortest element.
         least: usize,
         /// Bytes left.
         left: usize,
     },
-    /// More elements, in all arrays of a message, than are decoded at once.
+    /// The arrays of a message together exceed the element limit.
     #[error("{what}: more than {limit} elements in one message; ask for less at once")]
     Elements {
-        /// The array with the first one too many.
+        /// The array that exceeded the limit.
         what: &'static str,
-        /// How many are taken.
+        /// The maximum number of elements.
         limit: usize,
     },
-    /// A null where the version has none.
+    /// A null in a field that is not nullable in this version.
     #[error("{what} is null, which this version of the message does not allow")]
     Null {
-        /// What was being read.
+        /// The field being read.
         what: &'static str,
     },
     /// A varint that is longer than its type allows.
     #[error("{what}: the varint at byte {at} is too long")]
     Varint {
-        /// What was being read.
+        /// The field being read.
         what: &'static str,
         /// Its first byte.
         at: usize,
@@ -79,67 +80,67 @@ pub enum WireError {
     /// A string that is not UTF-8.
     #[error("{what}: the string that ends at byte {at} is not UTF-8")]
     Utf8 {
-        /// What was being read.
+        /// The field being read.
         what: &'static str,
         /// Byte after it.
         at: usize,
     },
-    /// A tagged field that we know, with a size that is not that of its value.
+    /// A known tagged field whose declared size does not match its value.
     #[error("{what}: the value of tagged field {tag} ends {left} bytes before its size says")]
     Tag {
-        /// The structure that has it.
+        /// The enclosing structure.
         what: &'static str,
-        /// Its number.
+        /// The tag number.
         tag: u32,
-        /// Bytes of it that are not of its value.
+        /// Bytes left over after the value.
         left: usize,
     },
-    /// A byte that says whether a structure follows, and says neither.
+    /// An invalid presence marker of a nullable structure.
     #[error("{what}: {found} at byte {at} says neither that it is null nor that it is there")]
     Presence {
         /// The structure.
         what: &'static str,
-        /// The byte.
+        /// Offset of the marker.
         at: usize,
-        /// What was found.
+        /// The invalid marker.
         found: i8,
     },
-    /// An API that is not known here.
+    /// An unknown API key.
     #[error("API key {key} is not known here")]
     Api {
-        /// Its number.
+        /// The API key.
         key: i16,
     },
-    /// A version of an API that is not known here.
+    /// An unsupported API version.
     #[error("version {version} of {name} is not known here, versions {min} to {max} are")]
     Version {
         /// Kafka's name of the API.
         name: &'static str,
-        /// What was asked for.
+        /// The requested version.
         version: i16,
-        /// The oldest that is known.
+        /// The oldest supported version.
         min: i16,
-        /// The newest that is known.
+        /// The newest supported version.
         max: i16,
     },
-    /// A message whose lengths are sound, and which is refused all the same.
+    /// A message with valid lengths that the generated decoder rejected.
     #[error("version {version} of the API with key {key} does not parse: {why}")]
     Decode {
-        /// The API's number.
+        /// The API key.
         key: i16,
         /// The version.
         version: i16,
-        /// What the generated decoder said.
+        /// The generated decoder's error message.
         why: String,
     },
-    /// An answer of ours that the version cannot express.
+    /// A response that cannot be encoded in the requested version.
     #[error("an answer in version {version} of {name} cannot be encoded: {why}")]
     Encode {
         /// Kafka's name of the API.
         name: &'static str,
         /// The version.
         version: i16,
-        /// What the generated encoder said.
+        /// The generated encoder's error message.
         why: String,
     },
 }

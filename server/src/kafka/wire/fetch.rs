@@ -16,8 +16,7 @@
 //!               | tags from 12: 0 | diverging epoch i32 | its end i64 | tags |, 1 | leader i32 | its epoch i32 | tags | |
 //! ```
 //!
-//! Flexible from 12 on. What versions 17 and 18 add is said by replicas, in tagged fields of partitions, and left. Records are pieces of the answer, never copied unless they are small. Kafka's
-//! schemas: FetchRequest, FetchResponse.
+//! Flexible from version 12. The tagged partition fields of versions 17 and 18 are sent only by replicas and are ignored. Records are separate buffers of the response, copied only if small. Kafka's schemas: FetchRequest, FetchResponse.
 
 use super::{
     Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::Answer, table::least_bytes,
@@ -25,79 +24,79 @@ use super::{
 };
 use bytes::Bytes;
 
-/// What stands for an epoch, an offset or a broker that is not known.
+/// Sentinel for an unknown epoch, offset or broker.
 pub const UNKNOWN: i32 = -1;
 
-/// From here on a topic has its id instead of its name.
+/// First version that identifies topics by id instead of name.
 const IDS_SINCE: i16 = 13;
-/// From here on a replica says in a tagged field that it is one.
+/// First version with the replica id in a tagged field.
 const REPLICAS_TAGGED_SINCE: i16 = 15;
-/// From here on an answer says where leaders live.
+/// First version whose response includes the leaders' endpoints.
 const ENDPOINTS_SINCE: i16 = 16;
 
-/// From here on a replica says in which directory it is, and from here on what it knows to be safe; consumers have neither.
+/// First version in which a replica sends its directory id. `WATERMARKS_SINCE` adds its high watermark. Consumers send neither.
 const DIRECTORIES_SINCE: i16 = 17;
 const WATERMARKS_SINCE: i16 = 18;
 
-/// What a client wants to read.
+/// Body of a Fetch request.
 #[derive(Clone, Debug)]
 pub struct FetchRequest {
-    /// The cluster it believes to talk to, from version 12 on; consumers do not say it.
+    /// The expected cluster id, from version 12. Consumers omit it.
     pub cluster_id: Option<StrBytes>,
-    /// The replica that asks, -1 for a consumer.
+    /// The fetching replica, -1 for a consumer.
     pub replica_id: i32,
-    /// How long it waits for `min_bytes`, in milliseconds.
+    /// Maximum time to wait for `min_bytes`, in milliseconds.
     pub max_wait_ms: i32,
-    /// How many bytes are worth an answer.
+    /// Minimum record bytes to accumulate before responding.
     pub min_bytes: i32,
-    /// The most bytes of records it wants in all. The first batch comes all the same if it is longer (KIP-74).
+    /// Maximum total record bytes. The first batch is returned even if it is larger (KIP-74).
     pub max_bytes: i32,
-    /// 1 if it wants committed records only, 0 if all.
+    /// Isolation level: 1 for `read_committed`, 0 for `read_uncommitted`.
     pub isolation_level: i8,
-    /// The session it continues (KIP-227), 0 for none.
+    /// Fetch session id (KIP-227), 0 for none.
     pub session_id: i32,
     /// The number of this request in its session; -1 for none, 0 for a new one.
     pub session_epoch: i32,
-    /// What it wants; in a session, only what has changed.
+    /// Topics to fetch; in a session, only the changes.
     pub topics: Table<FetchTopic>,
-    /// What it does not want any more, in a session.
+    /// Partitions to remove from the session.
     pub forgotten: Table<ForgottenTopic>,
-    /// Where it stands, empty if it does not say (KIP-392).
+    /// The client's rack, empty if unset (KIP-392).
     pub rack_id: StrBytes,
 }
 
-/// What it wants of one topic.
+/// Fetch parameters for one topic.
 #[derive(Clone, Debug)]
 pub struct FetchTopic {
-    /// Which one.
+    /// Topic name or id.
     pub topic: TopicKey,
-    /// What it wants of the partitions.
+    /// Partitions to fetch.
     pub partitions: Table<FetchPartition>,
 }
 
-/// What it wants of one partition.
+/// Fetch parameters for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchPartition {
-    /// Its number.
+    /// Partition index.
     pub partition: i32,
     /// The leader's epoch as the client knows it, -1 if it does not (KIP-320).
     pub current_leader_epoch: i32,
-    /// Where to read from.
+    /// Offset to read from.
     pub fetch_offset: i64,
     /// The epoch of the record before, -1 if unknown (KIP-595).
     pub last_fetched_epoch: i32,
-    /// Where the replica that asks begins, -1 for a consumer.
+    /// Log start offset of the fetching replica, -1 for a consumer.
     pub log_start_offset: i64,
-    /// The most bytes of records it wants.
+    /// Maximum record bytes for this partition.
     pub partition_max_bytes: i32,
 }
 
-/// What it does not want any more of one topic.
+/// Partitions of one topic to remove from a fetch session.
 #[derive(Clone, Debug)]
 pub struct ForgottenTopic {
-    /// Which one.
+    /// Topic name or id.
     pub topic: TopicKey,
-    /// The partitions' numbers.
+    /// Partition indexes.
     pub partitions: Table<i32>,
 }
 
@@ -185,74 +184,73 @@ impl Element for ForgottenTopic {
     }
 }
 
-/// What was read.
+/// Body of a Fetch response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchResponse {
-    /// How long the client is not listened to, in milliseconds (KIP-219).
+    /// Time for which the client is throttled, in milliseconds (KIP-219).
     pub throttle_time_ms: i32,
-    /// 0, or what is wrong with the session, from version 7 on.
+    /// Session error code or 0, from version 7.
     pub error_code: i16,
-    /// The session, 0 for none, which a server may always say.
+    /// Fetch session id, 0 for none. A server may always return 0.
     pub session_id: i32,
-    /// By topic.
+    /// Results per topic.
     pub topics: Vec<FetchedTopic>,
-    /// Where those live that lead what was asked for in vain, from version 16 on.
+    /// Endpoints of the current leaders of partitions requested from the wrong broker, from version 16.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
-/// What was read of one topic.
+/// Fetch result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchedTopic {
-    /// Which one, as the request said it.
+    /// Topic name or id, as in the request.
     pub topic: TopicKey,
-    /// By partition.
+    /// Results per partition.
     pub partitions: Vec<FetchedPartition>,
 }
 
-/// What was read of one partition.
+/// Fetch result for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchedPartition {
-    /// Its number.
+    /// Partition index.
     pub partition_index: i32,
-    /// 0, or why there are no records.
+    /// Error code, 0 on success.
     pub error_code: i16,
-    /// The offset behind the last record that is safe, -1 if unknown.
+    /// Offset after the last committed record, -1 if unknown.
     pub high_watermark: i64,
-    /// The offset behind the last record that belongs to no open transaction, -1 if unknown.
+    /// Offset below which no transaction is open, -1 if unknown.
     pub last_stable_offset: i64,
-    /// Where the partition begins, -1 if unknown; from version 5 on.
+    /// Log start offset, -1 if unknown; from version 5.
     pub log_start_offset: i64,
-    /// Where the epoch that the client read last ends, if its records are not ours (KIP-595), or [`EpochEnd::UNKNOWN`]; from version 12 on.
+    /// End of the client's last fetched epoch if its log has diverged (KIP-595), or [`EpochEnd::UNKNOWN`]; from version 12.
     pub diverging_epoch: EpochEnd,
-    /// Who leads now, if the client does not know it, or [`CurrentLeader::UNKNOWN`]; from version 12 on.
+    /// The current leader if the client's metadata is stale, or [`CurrentLeader::UNKNOWN`]; from version 12.
     pub current_leader: CurrentLeader,
-    /// Transactions among the records that were given up; `None` for clients that read all.
+    /// Aborted transactions among the records; `None` for `read_uncommitted`.
     pub aborted_transactions: Option<Vec<AbortedTransaction>>,
-    /// A replica that the client should rather ask (KIP-392), -1 for none; from version 11 on.
+    /// The replica the client should fetch from (KIP-392), -1 for none; from version 11.
     pub preferred_read_replica: i32,
-    /// Whole record batches that lie one behind the other, in any number of slices. The first may begin before the offset that was asked
-    /// for.
+    /// Complete, consecutive record batches in any number of slices. The first may start before the requested offset.
     pub records: Vec<Bytes>,
 }
 
-/// Where an epoch ends.
+/// End offset of a leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
     /// The epoch.
     pub epoch: i32,
-    /// The offset behind its last record.
+    /// Offset after the epoch's last record.
     pub end_offset: i64,
 }
 
 impl EpochEnd {
-    /// Nothing is said of an epoch.
+    /// Sentinel for an unknown epoch end.
     pub const UNKNOWN: Self = Self { epoch: UNKNOWN, end_offset: UNKNOWN as i64 };
 }
 
-/// A transaction that was given up.
+/// An aborted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTransaction {
-    /// Whose it was.
+    /// The transaction's producer.
     pub producer_id: i64,
     /// Its first offset.
     pub first_offset: i64,

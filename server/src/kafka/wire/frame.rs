@@ -10,15 +10,14 @@
 use super::WireError;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Bytes of a length.
+/// Size of the length prefix.
 pub const LENGTH_BYTES: usize = 4;
-/// The longest request that anyone may allow, in bytes, as in Kafka (`socket.request.max.bytes`). What other protocols begin with is more,
-/// read as a length: a TLS hello, the line of an HTTP request.
+/// Upper bound on the configurable request size, in bytes, as in Kafka (`socket.request.max.bytes`). The start of a TLS hello or an HTTP request exceeds it when read as a length.
 pub const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
-/// Memory is reserved for at most so much of a frame before its bytes are there.
+/// Maximum memory reserved for a frame before its bytes arrive.
 const AHEAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of the frame that a length announces, at most `bytes_max` and [`FRAME_BYTES_MAX`].
+/// Parses a length prefix and checks it against `bytes_max` and [`FRAME_BYTES_MAX`].
 pub fn length(prefix: [u8; LENGTH_BYTES], bytes_max: usize) -> Result<usize, WireError> {
     let claimed = i32::from_be_bytes(prefix);
     let limit = bytes_max.min(FRAME_BYTES_MAX);
@@ -29,8 +28,9 @@ pub fn length(prefix: [u8; LENGTH_BYTES], bytes_max: usize) -> Result<usize, Wir
     }
 }
 
-/// Takes the next whole frame off the front of `buf`, without its length; `None` means that more bytes are needed, and room for some of
-/// them has been reserved. At most `bytes_max` and [`FRAME_BYTES_MAX`] are taken. After an error the stream cannot be read on.
+/// Splits the next complete frame off `buf`, without its length prefix.
+///
+/// Returns `None` and reserves some capacity if more bytes are needed. Frames are limited to `bytes_max` and [`FRAME_BYTES_MAX`]. After an error the stream cannot be read further.
 pub fn take(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, WireError> {
     let Some(&prefix) = buf.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let whole = LENGTH_BYTES + length(prefix, bytes_max)?;

@@ -1,12 +1,14 @@
-//! What stands between bytes of a client and the decoders that kafka-protocol generates.
+//! Validates request bodies before they reach the generated decoders of `kafka-protocol`.
 //!
-//! Those allocate by whatever count they read: the four bytes `7f ff ff ff` as the number of an array's elements end the process. So a body
-//! is walked over first, by its schema: each length and count is held against the bytes that are left, nulls are where they may be, tagged
-//! fields that are known are as long as they say, and the elements of all arrays together are at most [`ELEMENTS_MAX`]. How deep structures
-//! lie in one another is up to the schema, not to the bytes. Nothing is allocated for any of it. What passes is then decoded as it is;
-//! strings that are not UTF-8 are left to the decoder to refuse.
+//! Those decoders allocate whatever count they read: an array length of `7f ff ff ff` aborts the process. So each body is first checked against its schema:
+//! - Every length and count fits in the remaining bytes.
+//! - Only nullable fields are null.
+//! - Known tagged fields match their declared size.
+//! - All arrays together have at most [`ELEMENTS_MAX`] elements.
 //!
-//! [`answer`] is the way back, for answers that the crate encodes.
+//! The schema, not the input, bounds the nesting depth, and the check allocates nothing. UTF-8 validation is left to the decoder.
+//!
+//! [`encode_response`] frames the responses that the crate encodes.
 
 use super::{
     Api, Reader, WireError, response,
@@ -15,24 +17,25 @@ use super::{
 use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
-/// The most elements of arrays, and tagged fields, in one request. Decoded, an element takes at most 128 bytes beside its strings, whatever
-/// it takes on the wire, and one with a tagged field that nobody knows some 540 for the two: at most some 70 MiB in all.
+/// Maximum number of array elements and tagged fields in one request.
+///
+/// A decoded element takes at most 128 bytes plus its strings, whatever its wire size. An element with an unknown tagged field takes about 540 bytes and counts as two. The total is at most about 70 MiB.
 pub const ELEMENTS_MAX: usize = 256 * 1024;
 
-/// Checks the body of a request and decodes it. What follows its last field is ignored ([`super`]). [`Api::check`] comes before it; this knows all versions of Kafka 4.1.
+/// Validates and decodes a request body, ignoring trailing bytes ([`super`]). Call [`Api::check`] first: this function accepts all versions of Kafka 4.1.
 pub fn decode_guarded<T: Decodable>(key: i16, version: i16, body: &mut Bytes) -> Result<T, WireError> {
     check(key, version, body)?;
     T::decode(body, version).map_err(|e| WireError::Decode { key, version, why: e.to_string() })
 }
 
-/// The frame of an answer that the crate encodes, in pieces to be sent one behind the other.
+/// Encodes a `kafka-protocol` response as a frame, in buffers to be sent in order.
 pub fn answer(api: &Api, version: i16, correlation_id: i32, body: &impl Encodable) -> Result<Vec<Bytes>, WireError> {
     let mut w = response(api, version, correlation_id);
     body.encode(w.raw(), version).map_err(|e| WireError::Encode { name: api.name, version, why: e.to_string() })?;
     Ok(w.finish_frame())
 }
 
-/// Walks over the body of a request, up to its last field. Returns how many elements and tagged fields it has.
+/// Validates a request body up to its last field, and returns the number of elements and tagged fields.
 pub fn check(key: i16, version: i16, body: &Bytes) -> Result<usize, WireError> {
     let (schema, flexible) = Schema::of(key, version)?;
     let mut r = Reader::new(body.clone(), flexible);
@@ -41,10 +44,10 @@ pub fn check(key: i16, version: i16, body: &Bytes) -> Result<usize, WireError> {
     Ok(walk.elements)
 }
 
-/// A walk over a body.
+/// State of a validation pass over one body.
 struct Walk {
     version: i16,
-    /// What was met so far, and announced.
+    /// Elements and tagged fields declared so far.
     elements: usize,
 }
 
@@ -75,7 +78,7 @@ impl Walk {
         if self.value(r, &field.kind, what)? || may_be_null { Ok(()) } else { Err(WireError::Null { what }) }
     }
 
-    /// Goes over one value, and says whether it is one: null is told by what is made of bytes or elements.
+    /// Skips one value. Returns false for a null string, byte field or array.
     fn value(&mut self, r: &mut Reader, kind: &Kind, what: &'static str) -> Result<bool, WireError> {
         let length = match kind {
             Kind::Fixed(bytes) => Some(*bytes),

@@ -1,4 +1,4 @@
-//! What stands before the body of a request or an answer. All integers big-endian.
+//! Request and response headers. All integers are big-endian.
 //!
 //! ```text
 //!   request:  | key i16 | version i16 | correlation i32 | client id, a legacy nullable string | tagged fields |
@@ -8,8 +8,7 @@
 //!                        version 0 ends here      version 1
 //! ```
 //!
-//! The client id never becomes compact (KIP-482): a server must find it in the header of an ApiVersions request of any version, known to it
-//! or not. Which header goes with which version of an API says [`Api::request_header`] and [`Api::response_header`].
+//! The client id is never compact (KIP-482): a server must be able to read it from an ApiVersions request of any version, even an unknown one. [`Api::request_header`] and [`Api::response_header`] map API versions to header versions.
 
 use super::{
     Reader, WireError, Writer,
@@ -18,22 +17,21 @@ use super::{
 };
 use bytes::Bytes;
 
-/// What every request begins with.
+/// Header of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
-    /// The API's number.
+    /// The API key.
     pub key: i16,
-    /// The version of the API: that of the body and of the answer.
+    /// API version of the request body and the response.
     pub version: i16,
-    /// The client's number of the request, repeated in the answer.
+    /// Client-chosen request id, echoed in the response.
     pub correlation_id: i32,
-    /// What the client calls itself.
+    /// Client-chosen name.
     pub client_id: Option<StrBytes>,
 }
 
 impl RequestHeader {
-    /// Reads a header of a known form (0 to 2), and returns what follows it. Version 0, without a client id, was for one API alone, which
-    /// Kafka no longer has.
+    /// Reads a header of version 0 to 2 and returns it with the remaining bytes. Version 0 has no client id; only one API used it, which Kafka has removed.
     pub fn read(frame: Bytes, header_version: i16) -> Result<(Self, Bytes), WireError> {
         let mut r = Reader::new(frame, header_version >= 2);
         let (key, version) = (r.i16("RequestApiKey")?, r.i16("RequestApiVersion")?);
@@ -44,20 +42,19 @@ impl RequestHeader {
     }
 }
 
-/// A request whose header is read.
+/// A request with a parsed header and an undecoded body.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// Its header.
     pub header: RequestHeader,
-    /// The row of its API.
+    /// Descriptor of the API.
     pub api: &'static Api,
-    /// The rest of the frame, of the form that [`RequestHeader::version`] says.
+    /// The body, encoded in [`RequestHeader::version`].
     pub body: Bytes,
 }
 
 impl Request {
-    /// Reads the header of a frame. The version is not looked at further than to find the header's form, and may be one that is not spoken
-    /// ([`Api::check`]); an API that is not known is an error.
+    /// Reads the header of a frame. The API version only selects the header format and may be unsupported ([`Api::check`]). An unknown API key is an error.
     pub fn read(frame: Bytes) -> Result<Self, WireError> {
         let mut peek = Reader::new(frame.clone(), false);
         let (key, version) = (peek.i16("RequestApiKey")?, peek.i16("RequestApiVersion")?);
@@ -67,7 +64,7 @@ impl Request {
     }
 }
 
-/// Begins an answer of this version: a frame with its header, whose body is to follow.
+/// Starts a response frame and writes its header.
 #[must_use]
 pub fn response(api: &Api, version: i16, correlation_id: i32) -> Writer {
     let mut w = Writer::frame(api.is_flexible(version));
@@ -78,15 +75,15 @@ pub fn response(api: &Api, version: i16, correlation_id: i32) -> Writer {
     w
 }
 
-/// The body of an answer that we write by hand.
+/// A response body with a handwritten encoder.
 pub trait Answer {
-    /// Whose answer it is.
+    /// The API this response belongs to.
     const API: Api;
 
-    /// Writes the body in a version that is understood ([`Api::check`]).
+    /// Writes the body in a supported version ([`Api::check`]).
     fn write(&self, w: &mut Writer, version: i16);
 
-    /// The whole frame, in pieces to be sent one behind the other, its length first.
+    /// Encodes the length-prefixed frame, in buffers to be sent in order.
     fn frame(&self, version: i16, correlation_id: i32) -> Vec<Bytes> {
         let mut w = response(&Self::API, version, correlation_id);
         self.write(&mut w, version);

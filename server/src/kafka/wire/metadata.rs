@@ -1,4 +1,4 @@
-//! Metadata, 0 to 12: which brokers there are, which topics, and who leads their partitions.
+//! Metadata, versions 0 to 12: brokers, topics and partition leaders.
 //!
 //! ```text
 //!   request:  | topics, array or null of | id 16 B from 10 | name, nullable from 10 | tags from 9 | | auto create bool from 4 |
@@ -16,27 +16,26 @@
 use super::{Api, Element, Reader, StrBytes, Table, TopicId, WireError, Writer, header::Answer, table::least_bytes, versions::METADATA};
 use bytes::Bytes;
 
-/// A bit set of operations that nobody asked for.
+/// Sentinel for authorized operations that were not requested.
 pub const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 
-/// What a client asks.
+/// Body of a Metadata request.
 #[derive(Clone, Debug)]
 pub struct MetadataRequest {
-    /// The topics it wants, or `None` for all. None at all is an empty table; in version 0, which has no null, that means all and is `None`
-    /// here.
+    /// The requested topics: `None` for all, an empty table for none. Version 0 has no null; its empty array means all and decodes as `None`.
     pub topics: Option<Table<MetadataRequestTopic>>,
-    /// Whether topics that are not there are to be created, if that is switched on. True below version 4.
+    /// Whether to create missing topics if auto-creation is enabled. True below version 4.
     pub allow_auto_topic_creation: bool,
-    /// Whether it wants to know what it may do to the cluster.
+    /// Whether to return the client's authorized cluster operations.
     pub include_cluster_authorized_operations: bool,
-    /// Whether it wants to know what it may do to the topics.
+    /// Whether to return the client's authorized topic operations.
     pub include_topic_authorized_operations: bool,
 }
 
-/// A topic that a client asks for.
+/// A requested topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataRequestTopic {
-    /// Its id, from version 10 on, or [`TopicId::ZERO`]. Kafka heeds it from 12 on.
+    /// Topic id, from version 10, or [`TopicId::ZERO`]. Kafka uses it from version 12.
     pub topic_id: TopicId,
     /// Its name; `None` if the id is to be used.
     pub name: Option<StrBytes>,
@@ -72,69 +71,69 @@ impl MetadataRequest {
     }
 }
 
-/// What a server answers.
+/// Body of a Metadata response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataResponse {
-    /// How long the client is not listened to, in milliseconds (KIP-219).
+    /// Time for which the client is throttled, in milliseconds (KIP-219).
     pub throttle_time_ms: i32,
-    /// The brokers, under addresses at which this client reaches them.
+    /// The brokers, with the addresses advertised to this client.
     pub brokers: Vec<Broker>,
-    /// Which cluster it is.
+    /// The cluster id.
     pub cluster_id: Option<StrBytes>,
     /// A broker that administrative requests may go to; it must be one of the brokers, or -1.
     pub controller_id: i32,
     /// The topics.
     pub topics: Vec<Topic>,
-    /// What the client may do to the cluster, or [`OPERATIONS_UNKNOWN`].
+    /// The client's authorized cluster operations, or [`OPERATIONS_UNKNOWN`].
     pub cluster_authorized_operations: i32,
 }
 
-/// A server, as clients know it.
+/// A broker as advertised to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
-    /// Its number.
+    /// Broker id.
     pub node_id: i32,
-    /// Its name or address.
+    /// Host name or IP address.
     pub host: StrBytes,
     /// Its port.
     pub port: i32,
-    /// Where it stands.
+    /// The broker's rack.
     pub rack: Option<StrBytes>,
 }
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// 0, or why there is nothing to be told of it.
+    /// Error code, 0 on success.
     pub error_code: i16,
-    /// Its name; `None`, which is an empty name below version 12, only if it was asked for by an id that is not known.
+    /// Topic name; `None` only for an unknown topic id, and encoded as empty below version 12.
     pub name: Option<StrBytes>,
     /// Its id.
     pub topic_id: TopicId,
-    /// Whether it is the system's own.
+    /// Whether the topic is internal.
     pub is_internal: bool,
     /// Its partitions.
     pub partitions: Vec<Partition>,
-    /// What the client may do to it, or [`OPERATIONS_UNKNOWN`].
+    /// The client's authorized operations on the topic, or [`OPERATIONS_UNKNOWN`].
     pub topic_authorized_operations: i32,
 }
 
 /// A partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// 0, or why it cannot be used.
+    /// Error code, 0 on success.
     pub error_code: i16,
-    /// Its number.
+    /// Partition index.
     pub partition_index: i32,
     /// Its leader, -1 if it has none.
     pub leader_id: i32,
     /// The leader's epoch, -1 if unknown; it must never go back (KIP-320).
     pub leader_epoch: i32,
-    /// The brokers with replicas of it.
+    /// Brokers that host a replica.
     pub replica_nodes: Vec<i32>,
-    /// Those of them that have caught up.
+    /// In-sync replicas.
     pub isr_nodes: Vec<i32>,
-    /// Those of them that are down.
+    /// Offline replicas.
     pub offline_replicas: Vec<i32>,
 }
 

@@ -1,22 +1,25 @@
-//! Kafka's wire protocol: bytes in, facts or errors out, and answers back to bytes.
+//! Codec for Kafka's wire protocol: decodes requests and encodes responses.
 //!
 //! ```text
 //!   | len i32 | request header | request body |          | len i32 | response header | response body |
 //! ```
 //!
-//! This room is pure: it knows no sockets, topics or groups. Nothing here panics on bytes of a client, and no length that a client claims
-//! is allocated before its bytes are there. Record batches pass through it as slices in both directions, never copied and never looked
-//! into: that is `millpond-batch`'s.
+//! This module is pure: it has no access to sockets, topics or groups. Client input never causes a panic, and no declared length is allocated before its bytes arrive. Record batches pass through as slices in both directions, neither copied nor parsed; `millpond-batch` parses them.
 //!
-//! What is hot or comes before everything else is written by hand: [`produce`], [`fetch`], [`metadata`], [`api_versions`]. The bodies of
-//! all other requests are decoded by the `kafka-protocol` crate, which believes lengths; [`guard`] checks them first.
+//! The hot-path and bootstrap messages have handwritten codecs: [`produce`], [`fetch`], [`metadata`], [`api_versions`]. All other requests are decoded by the `kafka-protocol` crate, which trusts lengths, so [`guard`] validates them first.
 //!
-//! What follows the last field of a body is ignored, as Kafka's brokers ignore it: librdkafka up to 2.16 at least sends three bytes behind a Metadata request for all
-//! topics, which whoever subscribes to a pattern does.
+//! Bytes after the last field of a body are ignored, as in Kafka. librdkafka (up to at least 2.16) sends three extra bytes in a Metadata request for all topics, which pattern subscriptions use.
 //!
-//! In reading order: [`frame`] the length · [`read`] and [`write`](mod@write) the types · [`table`] arrays that are read where they lie ·
-//! [`versions`] which APIs there are · [`header`] what stands before a body · [`api_versions`], [`metadata`], [`produce`], [`fetch`] the
-//! messages by hand, `topic` what the last two share · [`consumer`] what consumers tell each other · [`guard`] the check before all others, and `schema` what they are made of.
+//! Modules, in reading order:
+//! - [`frame`]: the length prefix
+//! - [`read`] and [`write`](mod@write): primitive types
+//! - [`table`]: arrays decoded in place
+//! - [`versions`]: supported APIs
+//! - [`header`]: request and response headers
+//! - [`api_versions`], [`metadata`], [`produce`], [`fetch`]: handwritten messages
+//! - `topic`: types shared by Produce and Fetch
+//! - [`consumer`]: the embedded consumer protocol
+//! - [`guard`] and `schema`: validation of all other requests
 
 pub mod api_versions;
 pub mod consumer;

@@ -12,9 +12,7 @@
 //!               | tags from 9: 0 | leader i32 | its epoch i32 | tags |, from 10 |
 //! ```
 //!
-//! Flexible from 9 on. From 10 on a client that asked the wrong broker is told who leads (KIP-951); from 12 on a batch
-//! of a transaction brings its partition into it (KIP-890). Records are one slice of the request; they are looked into elsewhere. Kafka's schemas: ProduceRequest,
-//! ProduceResponse.
+//! Flexible from version 9. From version 10, a request to the wrong broker returns the current leader (KIP-951). From version 12, a transactional batch implicitly adds its partition to the transaction (KIP-890). Records are an unparsed slice of the request. Kafka's schemas: ProduceRequest, ProduceResponse.
 //!
 //! Versions below 3 carried older message sets. They are advertised and refused, see [`Api::advertised_min`].
 
@@ -24,39 +22,39 @@ use super::{
 };
 use bytes::Bytes;
 
-/// From here on a topic has its id instead of its name.
+/// First version that identifies topics by id instead of name.
 const IDS_SINCE: i16 = 13;
-/// From here on it is told who leads.
+/// First version whose response includes the current leader.
 const LEADERS_SINCE: i16 = 10;
 
-/// What a client wants to have appended.
+/// Body of a Produce request.
 #[derive(Clone, Debug)]
 pub struct ProduceRequest {
-    /// The transaction's id, if there is one.
+    /// The producer's transactional id, if any.
     pub transactional_id: Option<StrBytes>,
-    /// 1 or -1 (all): when the batches are safe; 0: no answer at all is expected, not even to errors.
+    /// Acknowledgement mode: 1 or -1 (all) responds once the batches are durable; 0 sends no response, even on errors.
     pub acks: i16,
     /// How long the client waits, in milliseconds.
     pub timeout_ms: i32,
-    /// Where to.
+    /// Data to append, per topic.
     pub topics: Table<ProduceTopic>,
 }
 
-/// What is for one topic.
+/// Data to append to one topic.
 #[derive(Clone, Debug)]
 pub struct ProduceTopic {
-    /// Which one.
+    /// Topic name or id.
     pub topic: TopicKey,
-    /// What is for its partitions.
+    /// Data per partition.
     pub partitions: Table<ProducePartition>,
 }
 
-/// What is for one partition.
+/// Data to append to one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducePartition {
-    /// Its number.
+    /// Partition index.
     pub index: i32,
-    /// Record batches, of which Kafka takes one; a slice of the request, as it came.
+    /// Record batches as an unparsed slice of the request. Kafka accepts exactly one.
     pub records: Option<Bytes>,
 }
 
@@ -100,44 +98,44 @@ impl Element for ProducePartition {
     }
 }
 
-/// What became of it.
+/// Body of a Produce response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProduceResponse {
-    /// By topic.
+    /// Results per topic.
     pub topics: Vec<ProduceTopicResponse>,
-    /// How long the client is not listened to, in milliseconds (KIP-219).
+    /// Time for which the client is throttled, in milliseconds (KIP-219).
     pub throttle_time_ms: i32,
-    /// Where those live that lead what was asked for in vain, from version 10 on.
+    /// Endpoints of the current leaders of partitions sent to the wrong broker, from version 10.
     pub node_endpoints: Vec<NodeEndpoint>,
 }
 
-/// What became of what was for one topic.
+/// Produce result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProduceTopicResponse {
-    /// Which one, as the request said it.
+    /// Topic name or id, as in the request.
     pub topic: TopicKey,
-    /// By partition.
+    /// Results per partition.
     pub partitions: Vec<ProducePartitionResponse>,
 }
 
-/// What became of what was for one partition.
+/// Produce result for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducePartitionResponse {
-    /// Its number.
+    /// Partition index.
     pub index: i32,
-    /// 0, or why nothing was appended.
+    /// Error code, 0 on success.
     pub error_code: i16,
-    /// The offset of the first record, of the first time if the batch was sent before; -1 after an error.
+    /// Offset of the first record (the original offset for a duplicate batch); -1 on error.
     pub base_offset: i64,
-    /// When it was appended, in milliseconds since 1970, if the topic's timestamps are the server's; else -1.
+    /// Append time in Unix milliseconds if the topic uses `LogAppendTime`, otherwise -1.
     pub log_append_time_ms: i64,
-    /// Where the partition begins, -1 if unknown.
+    /// Log start offset, -1 if unknown.
     pub log_start_offset: i64,
     /// The records for which the batch was refused, from version 8 on.
     pub record_errors: Vec<RecordError>,
-    /// What people are told of the error, from version 8 on.
+    /// Human-readable error message, from version 8.
     pub error_message: Option<StrBytes>,
-    /// Who leads now, if the client does not know it, or [`CurrentLeader::UNKNOWN`]; from version 10 on.
+    /// The current leader if the client's metadata is stale, or [`CurrentLeader::UNKNOWN`]; from version 10.
     pub current_leader: CurrentLeader,
 }
 
@@ -146,7 +144,7 @@ pub struct ProducePartitionResponse {
 pub struct RecordError {
     /// The record's number in its batch.
     pub batch_index: i32,
-    /// What is wrong with it.
+    /// Reason the record is invalid.
     pub message: Option<StrBytes>,
 }
 

@@ -1,4 +1,4 @@
-//! Reading that cannot run past the end, of the types that Kafka's messages are made of. All integers big-endian.
+//! Bounds-checked decoding of Kafka's primitive types. All integers are big-endian.
 //!
 //! ```text
 //!             legacy                            compact, in flexible versions (KIP-482)
@@ -8,8 +8,7 @@
 //!   tags, only in flexible versions, at the end of every structure: | n uvarint | n × | tag uvarint | len uvarint | len bytes | |
 //! ```
 //!
-//! A [`Reader`] knows which of the two forms its message has. Strings and bytes are slices of what is read, never copies. Nothing is
-//! allocated by a length or a count before the bytes that it announces are known to be there.
+//! A [`Reader`] is configured for one of the two encodings. Strings and bytes are slices of the input, never copies. No length or count causes an allocation before its bytes are known to be present.
 
 use super::WireError;
 use bytes::Bytes;
@@ -22,7 +21,7 @@ const VARLONG_BYTES_MAX: usize = 10;
 /// Bytes of the shortest tagged field: its number and its size.
 const TAG_BYTES_MIN: usize = 2;
 
-/// What tells topics of one name apart (KIP-516), 16 bytes as they are on the wire.
+/// A topic UUID in wire format, which distinguishes topics of the same name (KIP-516).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(pub [u8; 16]);
 
@@ -31,7 +30,7 @@ impl TopicId {
     pub const ZERO: Self = Self([0; 16]);
 }
 
-/// A cursor over bytes of a client.
+/// A cursor over untrusted client input.
 #[derive(Clone, Debug)]
 pub struct Reader {
     bytes: Bytes,
@@ -41,7 +40,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts at the first byte. `flexible` says which form lengths have.
+    /// Creates a reader at the first byte. `flexible` selects the compact encoding.
     #[must_use]
     pub fn new(bytes: Bytes, flexible: bool) -> Self {
         Self { at: 0, end: bytes.len(), bytes, flexible }
@@ -65,13 +64,13 @@ impl Reader {
         self.flexible
     }
 
-    /// What is left, as a slice.
+    /// Returns the remaining bytes without copying.
     #[must_use]
     pub fn rest(self) -> Bytes {
         self.bytes.slice(self.at..self.end)
     }
 
-    /// Goes over the next `n` bytes.
+    /// Skips the next `n` bytes.
     pub fn skip(&mut self, n: usize, what: &'static str) -> Result<(), WireError> {
         self.take(n, what).map(drop)
     }
@@ -131,12 +130,12 @@ impl Reader {
         self.array(what).map(f64::from_be_bytes)
     }
 
-    /// The next byte; whatever is not zero means true, as in Kafka.
+    /// Reads a one-byte boolean; any non-zero value is true, as in Kafka.
     pub fn bool(&mut self, what: &'static str) -> Result<bool, WireError> {
         Ok(self.i8(what)? != 0)
     }
 
-    /// The next sixteen bytes.
+    /// Reads a 16-byte topic id.
     pub fn topic_id(&mut self, what: &'static str) -> Result<TopicId, WireError> {
         self.array(what).map(TopicId)
     }
@@ -156,25 +155,25 @@ impl Reader {
         Err(WireError::Varint { what, at: from })
     }
 
-    /// An unsigned number of 32 bits: seven a byte, lowest first.
+    /// Reads an unsigned 32-bit varint: seven bits per byte, least significant first.
     pub fn uvarint(&mut self, what: &'static str) -> Result<u32, WireError> {
-        // The fifth byte has room for four bits, so the number fits.
+        // The fifth byte is limited to four bits, so the value fits.
         Ok(self.seven_bits(VARINT_BYTES_MAX, 0x0f, what)? as u32)
     }
 
-    /// A signed number of 32 bits, zigzag.
+    /// Reads a zigzag-encoded 32-bit varint.
     pub fn varint(&mut self, what: &'static str) -> Result<i32, WireError> {
         let z = self.uvarint(what)?;
         Ok((z >> 1) as i32 ^ -((z & 1) as i32))
     }
 
-    /// A signed number of 64 bits, zigzag.
+    /// Reads a zigzag-encoded 64-bit varint.
     pub fn varlong(&mut self, what: &'static str) -> Result<i64, WireError> {
         let z = self.seven_bits(VARLONG_BYTES_MAX, 1, what)?;
         Ok((z >> 1) as i64 ^ -((z & 1) as i64))
     }
 
-    /// A length or a count as the form has it; `None` is null.
+    /// Reads a legacy or compact length; `None` is null.
     fn length(
         &mut self,
         legacy: fn(&mut Self, &'static str) -> Result<i32, WireError>,
@@ -193,13 +192,13 @@ impl Reader {
         self.i16(what).map(i32::from)
     }
 
-    /// The length of a string, of which as many bytes are left, or null. They are still to be read.
+    /// Reads the length of a nullable string and checks that its bytes are present, without consuming them.
     pub fn string_length(&mut self, what: &'static str) -> Result<Option<usize>, WireError> {
         let length = self.length(Self::narrow, what)?;
         self.within(length, what)
     }
 
-    /// The length of bytes or of records, of which as many are left, or null. They are still to be read.
+    /// Reads the length of nullable bytes or records and checks that they are present, without consuming them.
     pub fn bytes_length(&mut self, what: &'static str) -> Result<Option<usize>, WireError> {
         let length = self.length(Self::i32, what)?;
         self.within(length, what)
@@ -228,7 +227,7 @@ impl Reader {
         length.map(|n| self.text(n, what)).transpose()
     }
 
-    /// A string or null in the legacy form, whatever the form of the message: the client id of request headers stays so.
+    /// Reads a nullable string in the legacy encoding even in a flexible message, as the header's client id requires.
     pub fn legacy_nullable_string(&mut self, what: &'static str) -> Result<Option<StrBytes>, WireError> {
         let flexible = std::mem::replace(&mut self.flexible, false);
         let string = self.nullable_string(what);
@@ -241,13 +240,13 @@ impl Reader {
         self.nullable_bytes(what)?.ok_or(WireError::Null { what })
     }
 
-    /// Bytes or null; records are told in the same way.
+    /// Reads nullable bytes. Records use the same encoding.
     pub fn nullable_bytes(&mut self, what: &'static str) -> Result<Option<Bytes>, WireError> {
         let length = self.bytes_length(what)?;
         length.map(|n| self.slice(n, what)).transpose()
     }
 
-    /// How many elements follow, of at least `least_bytes` each, at most as many as the bytes left can hold.
+    /// Reads an array length and checks that the remaining input can hold that many elements of `least_bytes` each.
     pub fn count(&mut self, least_bytes: usize, what: &'static str) -> Result<usize, WireError> {
         self.nullable_count(least_bytes, what)?.ok_or(WireError::Null { what })
     }
@@ -263,8 +262,9 @@ impl Reader {
         if count > left / least { Err(WireError::Count { what, at: self.at, count, least, left }) } else { Ok(count) }
     }
 
-    /// The tagged fields at the end of a structure, of which there are none in versions that are not flexible. `known` reads the value of a
-    /// field that it knows and says so; all of its bytes must then have been read. Others are skipped. Returns how many there were.
+    /// Reads the tagged fields that end a structure in flexible versions, and returns their number.
+    ///
+    /// For a tag it recognizes, `known` must consume the whole value and return true. Other fields are skipped.
     pub fn tags(
         &mut self,
         what: &'static str,
@@ -289,7 +289,7 @@ impl Reader {
         Ok(count)
     }
 
-    /// [`Reader::tags`] of a structure of which we know none.
+    /// Skips all tagged fields of a structure; see [`Reader::tags`].
     pub fn skip_tags(&mut self, what: &'static str) -> Result<(), WireError> {
         self.tags(what, |_, _| Ok(false)).map(drop)
     }

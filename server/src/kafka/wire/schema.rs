@@ -1,16 +1,15 @@
-//! What requests are made of, field by field: enough to walk over a body without decoding it.
+//! Request schemas, detailed enough to validate a body without decoding it.
 //!
-//! The table is derived from Kafka's own schemas. It covers each version that Kafka 4.1 has, those of [`versions`](super::versions) and
-//! newer ones.
+//! The table is generated from Kafka's own schemas. It covers every version in Kafka 4.1, including some newer than those in [`versions`](super::versions).
 
 mod table;
 
 use super::WireError;
 
-/// One request.
+/// Schema of one request type.
 #[derive(Debug)]
 pub(super) struct Schema {
-    /// The API's number.
+    /// The API key.
     pub(super) key: i16,
     /// Kafka's name of the API.
     pub(super) name: &'static str,
@@ -27,42 +26,42 @@ pub(super) struct Schema {
 /// A field of a structure.
 #[derive(Debug)]
 pub(super) struct Field {
-    /// Kafka's name of it.
+    /// Field name in Kafka's schema.
     pub(super) name: &'static str,
-    /// What it holds.
+    /// The field's type.
     pub(super) kind: Kind,
-    /// The versions that have it.
+    /// First version that has the field; `last` is inclusive.
     first: i16,
     last: i16,
     /// The first version in which it may be null.
     null: i16,
-    /// Its number, if it is a tagged field.
+    /// Tag number, for a tagged field.
     pub(super) tag: Option<u32>,
 }
 
-/// What a field or an element holds.
+/// Wire type of a field or array element.
 #[derive(Debug)]
 pub(super) enum Kind {
-    /// So many bytes, always.
+    /// A value of fixed size, in bytes.
     Fixed(usize),
     /// A string.
     Text,
     /// Bytes or records.
     Bytes,
-    /// Fields of its own.
+    /// A nested structure.
     Struct(&'static [Field]),
     /// Any number of elements.
     Array(&'static Kind),
 }
 
-/// Kafka's versions end before it.
+/// Sentinel above every Kafka version.
 const NO_VERSION: i16 = i16::MAX;
 
 const fn schema(key: i16, name: &'static str, min: i16, max: i16, flexible: i16, fields: &'static [Field]) -> Schema {
     Schema { key, name, min, max, flexible, fields }
 }
 
-/// The name of a field, which says next what it holds.
+/// Builder for a field that has a name but no type yet.
 struct Named(&'static str);
 
 const fn named(name: &'static str) -> Named {
@@ -113,7 +112,7 @@ impl Field {
         Self { tag: Some(tag), ..self }
     }
 
-    /// Whether a version has it.
+    /// Returns whether the field exists in `version`.
     pub(super) fn is_in(&self, version: i16) -> bool {
         (self.first..=self.last).contains(&version)
     }
@@ -126,7 +125,7 @@ impl Field {
     /// Bytes of the shortest value in a version.
     fn least_bytes(&self, version: i16, flexible: bool) -> usize {
         match self.kind {
-            // One byte says whether it is there.
+            // Only the presence marker.
             Kind::Struct(_) if self.may_be_null(version) => 1,
             _ => self.kind.least_bytes(version, flexible),
         }
@@ -134,7 +133,7 @@ impl Field {
 }
 
 impl Kind {
-    /// Bytes of the shortest value in a version that is not null.
+    /// Returns the minimum encoded size of a non-null value in `version`.
     pub(super) fn least_bytes(&self, version: i16, flexible: bool) -> usize {
         match self {
             Self::Fixed(bytes) => *bytes,

@@ -1,18 +1,18 @@
-//! Arrays that are read again whenever they are walked over, instead of being stored.
+//! Arrays that are decoded on each iteration instead of being stored.
 
 use super::{Reader, WireError};
 use std::{fmt, marker::PhantomData};
 
-/// What arrays are made of.
+/// An element of an array in a request.
 pub trait Element: Sized {
-    /// Bytes of the shortest one in a version.
+    /// Returns the minimum encoded size in `version`.
     fn least_bytes(version: i16) -> usize;
 
-    /// Reads one. What comes out depends on the bytes and the version alone.
+    /// Decodes one element. The result must depend only on the bytes and the version.
     fn read(r: &mut Reader, version: i16) -> Result<Self, WireError>;
 }
 
-/// Bytes of the shortest structure with fields of `fixed` bytes, so many strings, and so many fields of bytes, records or arrays.
+/// Returns the minimum size of a structure with `fixed` bytes of fixed-size fields, `strings` strings, and `arrays` fields of bytes, records or arrays.
 #[must_use]
 pub fn least_bytes(flexible: bool, fixed: usize, strings: usize, arrays: usize) -> usize {
     // The last byte counts the tagged fields.
@@ -29,8 +29,9 @@ impl Element for i32 {
     }
 }
 
-/// An array of a message, as a slice of its bytes. All of it was read once and found sound, so whoever walks over it meets no errors; it
-/// takes no memory by element.
+/// An array in a message, kept as a slice of its bytes.
+///
+/// It is validated on construction, so iteration cannot fail. It uses no memory per element.
 pub struct Table<T> {
     /// At the first element; `None` if the version has no such array.
     at: Option<Reader>,
@@ -61,19 +62,19 @@ impl<T: Element> Table<T> {
         Self { at: None, count: 0, version: 0, of: PhantomData }
     }
 
-    /// How many elements there are.
+    /// Returns the number of elements.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Returns whether the array is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Walks over the elements.
+    /// Iterates over the elements, decoding each.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = T> + use<T> {
         let (mut at, version) = (self.at.clone(), self.version);
         (0..self.count).map(move |_| {

@@ -1,4 +1,4 @@
-//! What the tests of several messages share.
+//! Shared test helpers. The `kafka-protocol` crate is the reference implementation.
 
 use super::{Answer, CurrentLeader, NodeEndpoint, StrBytes, TopicId, TopicKey, WireError, Writer};
 use bytes::{Bytes, BytesMut};
@@ -8,14 +8,14 @@ use kafka_protocol::{
 };
 use proptest::prelude::*;
 
-/// A message as kafka-protocol encodes it.
+/// Encodes a message with `kafka-protocol`.
 pub(crate) fn theirs(message: &impl Encodable, version: i16) -> Bytes {
     let mut out = BytesMut::new();
     message.encode(&mut out, version).expect("a message of this version");
     out.freeze()
 }
 
-/// An answer of ours as kafka-protocol decodes it, to the last byte. The frame's length and the correlation id are checked.
+/// Encodes a response and decodes all of it with `kafka-protocol`, checking the frame length and correlation id.
 pub(crate) fn as_they_read<A: Answer, T: Decodable>(answer: &A, version: i16) -> T {
     let frame = Bytes::from(answer.frame(version, 4711).concat());
     let mut rest = whole(frame);
@@ -26,33 +26,33 @@ pub(crate) fn as_they_read<A: Answer, T: Decodable>(answer: &A, version: i16) ->
     message
 }
 
-/// The body of an answer of ours.
+/// Encodes a response body with the handwritten encoder.
 pub(crate) fn ours<A: Answer>(answer: &A, version: i16) -> Bytes {
     let mut w = Writer::new(A::API.is_flexible(version));
     answer.write(&mut w, version);
     Bytes::from(w.finish().concat())
 }
 
-/// What stands in a frame.
+/// Checks and strips a frame's length prefix.
 pub(crate) fn whole(mut frame: Bytes) -> Bytes {
     let length = frame.split_to(4);
     assert_eq!(length, (frame.len() as i32).to_be_bytes()[..], "the frame's length");
     frame
 }
 
-/// Their form of a topic's id.
+/// Converts a topic id to the UUID type of `kafka-protocol`.
 pub(crate) fn uuid<T: TryFrom<Vec<u8>, Error: std::fmt::Debug>>(id: TopicId) -> T {
     T::try_from(id.0.to_vec()).expect("sixteen bytes")
 }
 
-/// A topic as a version has it: by its name, or by an id made of that.
+/// Returns a topic key: the name, or an id derived from it.
 pub(crate) fn key(name: &StrBytes, by_id: bool) -> TopicKey {
     let mut id = TopicId::ZERO;
     id.0.iter_mut().zip(name.as_bytes()).for_each(|(byte, of)| *byte = *of);
     if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.clone()) }
 }
 
-/// The same as their name and their id, of which a version has one.
+/// Splits a topic key into the name and id fields of `kafka-protocol`, only one of which is set.
 pub(crate) fn named<T: TryFrom<Vec<u8>, Error: std::fmt::Debug>>(topic: &TopicKey) -> (TopicName, T) {
     match topic {
         TopicKey::Name(name) => (TopicName(name.clone()), uuid(TopicId::ZERO)),
@@ -60,23 +60,23 @@ pub(crate) fn named<T: TryFrom<Vec<u8>, Error: std::fmt::Debug>>(topic: &TopicKe
     }
 }
 
-/// Who leads, if that is said.
+/// Generates a known or unknown current leader.
 pub(crate) fn leader() -> impl Strategy<Value = CurrentLeader> {
     (-1..3_i32, -1..3_i32).prop_map(|(leader_id, leader_epoch)| CurrentLeader { leader_id, leader_epoch })
 }
 
-/// Where brokers live.
+/// Generates broker endpoints.
 pub(crate) fn endpoints() -> impl Strategy<Value = Vec<NodeEndpoint>> {
     let one = (any::<i32>(), text(), any::<i32>(), proptest::option::of(text()));
     proptest::collection::vec(one.prop_map(|(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack }), 0..3)
 }
 
-/// A string that nobody would expect.
+/// Generates an arbitrary short string.
 pub(crate) fn text() -> impl Strategy<Value = StrBytes> {
     ".{0,20}".prop_map(StrBytes::from_string)
 }
 
-/// Bytes that pass for records.
+/// Generates opaque record bytes.
 pub(crate) fn records() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         proptest::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from),
@@ -84,7 +84,7 @@ pub(crate) fn records() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// Calls `read` with bodies that are nearly `body`, which is sound: all that are cut must be refused, the others must not panic.
+/// Calls `read` with mutations of the valid `body`. Truncations must be rejected, and no mutation may panic.
 pub(crate) fn nearly<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T, WireError>) {
     assert!(read(body.clone()).is_ok(), "the body is not sound");
     for n in 0..body.len() {
@@ -114,7 +114,7 @@ pub(crate) fn nearly<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T, WireErro
     }
 }
 
-/// Adds a tagged field that nobody knows to the end of a body of a flexible version, which has none there.
+/// Appends an unknown tagged field to a flexible body that ends without tagged fields.
 pub(crate) fn with_a_tag(body: &Bytes) -> Bytes {
     assert_eq!(body.last(), Some(&0), "no tagged fields");
     Bytes::from([&body[..body.len() - 1], &[1, 99, 3, 1, 2, 3]].concat())

@@ -1,8 +1,8 @@
-//! What Produce and Fetch have in common: how they name a topic, and what they tell a client that asked the wrong broker.
+//! Types shared by Produce and Fetch: topic keys and leader hints.
 
 use super::{Reader, StrBytes, TopicId, WireError, Writer, table::least_bytes, write::Tags};
 
-/// A topic, as a request says it and as it is answered: its name, or its id (KIP-516), by which one that was made anew is not taken for the one before.
+/// A topic name or id, as used in a request and its response. The id (KIP-516) distinguishes a recreated topic from its predecessor.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKey {
     /// Its name.
@@ -12,7 +12,7 @@ pub enum TopicKey {
 }
 
 impl TopicKey {
-    /// Bytes of the shortest structure that consists of one and an array.
+    /// Returns the minimum size of a structure that holds a topic key and an array.
     pub(super) fn least_bytes_with_array(flexible: bool, by_id: bool) -> usize {
         if by_id { least_bytes(flexible, size_of::<TopicId>(), 0, 1) } else { least_bytes(flexible, 0, 1, 1) }
     }
@@ -28,7 +28,7 @@ impl TopicKey {
         }
     }
 
-    /// The same, but for the request that it came in, which it does not hold.
+    /// Returns a copy that does not keep the request buffer alive.
     #[must_use]
     pub fn kept(&self) -> Self {
         match self {
@@ -37,7 +37,7 @@ impl TopicKey {
         }
     }
 
-    /// How long it is, in bytes.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -46,14 +46,14 @@ impl TopicKey {
         }
     }
 
-    /// Whether it is a name without a letter.
+    /// Returns whether this is an empty name.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Who leads a partition.
+/// The current leader of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CurrentLeader {
     /// The broker.
@@ -63,7 +63,7 @@ pub struct CurrentLeader {
 }
 
 impl CurrentLeader {
-    /// Nothing is said of a leader.
+    /// Sentinel for an unknown leader.
     pub const UNKNOWN: Self = Self { leader_id: -1, leader_epoch: -1 };
 
     pub(super) fn put(self, tags: &mut Tags, tag: u32) {
@@ -75,21 +75,21 @@ impl CurrentLeader {
     }
 }
 
-/// Where a broker lives that leads something the client asked for in vain (KIP-951): without it clients do not believe in a new leader.
+/// Endpoint of a broker named in a leader hint (KIP-951). Without it, clients ignore the hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEndpoint {
-    /// Its number.
+    /// Broker id.
     pub node_id: i32,
-    /// Its name or address.
+    /// Host name or IP address.
     pub host: StrBytes,
     /// Its port.
     pub port: i32,
-    /// Where it stands.
+    /// The broker's rack.
     pub rack: Option<StrBytes>,
 }
 
 impl NodeEndpoint {
-    /// Puts them, unless there are none.
+    /// Writes the endpoints as a tagged field, omitted if there are none.
     pub(super) fn put_all(all: &[Self], tags: &mut Tags, tag: u32) {
         tags.put(tag, all, &[], |w, all| {
             w.array(all, |w, one| {

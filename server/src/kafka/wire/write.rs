@@ -1,38 +1,37 @@
-//! Writing of the types that Kafka's messages are made of, drawn in [`read`](super::read): the counterpart of its reader.
+//! Encoder for the primitive types of the Kafka protocol, whose layout is described in [`read`](super::read).
 //!
-//! What is written is a list of pieces, to be sent one behind the other: record batches are passed on as they are, and never copied unless
-//! they are small.
+//! The output is a list of chunks to send in order. Record batches are passed through without copying unless they are small.
 
 use super::TopicId;
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Records below this are copied into the piece before them: a piece of their own costs more.
+/// Record slices below this size are copied into the preceding chunk, which is cheaper than a separate chunk.
 const COPIED_BYTES_MAX: usize = 1024;
-/// Bytes of a frame's length.
+/// Size of a frame's length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
 /// The longest string in the legacy form, in bytes.
 pub const LEGACY_STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// An answer that is being written.
+/// Encoder for one response.
 #[derive(Debug)]
 pub struct Writer {
-    /// The first piece, once there is a second; the frame's length is still to be written into it.
+    /// The first chunk, once a second exists. Kept mutable so that the frame length can be filled in.
     first: Option<BytesMut>,
-    /// The pieces between the first and the last.
+    /// The chunks between the first and the last.
     done: Vec<Bytes>,
-    /// The last piece.
+    /// The last chunk, which receives new writes.
     open: BytesMut,
     flexible: bool,
 }
 
 impl Writer {
-    /// Begins a body without a frame around it. `flexible` says which form lengths have.
+    /// Starts an unframed body. `flexible` selects compact lengths and tagged fields.
     #[must_use]
     pub fn new(flexible: bool) -> Self {
         Self { first: None, done: Vec::new(), open: BytesMut::new(), flexible }
     }
 
-    /// Begins a frame, with room for its length; [`Writer::finish_frame`] ends it.
+    /// Starts a frame and reserves space for its length prefix; [`Writer::finish_frame`] completes it.
     #[must_use]
     pub fn frame(flexible: bool) -> Self {
         let mut this = Self::new(flexible);
@@ -40,7 +39,7 @@ impl Writer {
         this
     }
 
-    /// Ends a frame that [`Writer::frame`] began: its length goes before what was written since.
+    /// Completes a frame started by [`Writer::frame`]: fills in the length prefix and returns the chunks.
     #[must_use]
     pub fn finish_frame(self) -> Vec<Bytes> {
         let bytes = self.len() - LENGTH_BYTES;
@@ -51,7 +50,7 @@ impl Writer {
         pieces.finish()
     }
 
-    /// Ends what [`Writer::new`] began.
+    /// Completes a body started by [`Writer::new`] and returns the chunks.
     #[must_use]
     pub fn finish(self) -> Vec<Bytes> {
         let Self { first, done, open, .. } = self;
@@ -82,7 +81,7 @@ impl Writer {
         self.flexible
     }
 
-    /// Where bytes go that are encoded elsewhere.
+    /// Returns the current buffer, for use by an external encoder.
     pub fn raw(&mut self) -> &mut BytesMut {
         &mut self.open
     }
@@ -168,8 +167,9 @@ impl Writer {
         self.i32(n);
     }
 
-    /// Writes a string. One that the legacy form cannot hold is cut at the end of a character: names are far shorter, only what is said to
-    /// people may come near.
+    /// Writes a string.
+    ///
+    /// A string too long for the legacy encoding is truncated at a character boundary. Names are far shorter; only human-readable messages can approach the limit.
     pub fn string(&mut self, text: &str) {
         self.nullable_string(Some(text));
     }
@@ -197,8 +197,7 @@ impl Writer {
         self.open.put_slice(bytes.unwrap_or_default());
     }
 
-    /// Writes record batches that lie one behind the other, in any number of slices, or null. They become pieces of the answer without
-    /// being copied, unless they are small.
+    /// Writes consecutive record batches, given as any number of slices, or null. Large slices become chunks of the response without being copied.
     pub fn records(&mut self, records: Option<&[Bytes]>) {
         self.length(records.map(|slices| slices.iter().map(Bytes::len).sum()));
         for slice in records.unwrap_or_default() {
@@ -232,7 +231,7 @@ impl Writer {
         items.iter().for_each(|item| one(self, item));
     }
 
-    /// Ends a structure with its tagged fields, which `fill` puts; versions that are not flexible have none.
+    /// Ends a structure with the tagged fields that `fill` adds. Does nothing in non-flexible versions.
     pub fn tags(&mut self, fill: impl FnOnce(&mut Tags)) {
         if !self.flexible {
             return;
@@ -251,7 +250,7 @@ impl Writer {
     }
 }
 
-/// The tagged fields of one structure, in the order of their numbers.
+/// The tagged fields of one structure, in ascending tag order.
 #[derive(Debug)]
 pub struct Tags {
     count: u32,
@@ -260,8 +259,9 @@ pub struct Tags {
 }
 
 impl Tags {
-    /// Puts the next field, unless it has its default value: old clients stumble over a field that tells them nothing (librdkafka before
-    /// 2.2.0 skips one byte less than it has).
+    /// Adds the next field unless it has its default value.
+    ///
+    /// Old clients mishandle unknown tagged fields: librdkafka before 2.2.0 skips one byte too few.
     pub fn put<T: PartialEq>(&mut self, tag: u32, value: T, default: T, write: impl FnOnce(&mut Writer, T)) {
         if value == default {
             return;

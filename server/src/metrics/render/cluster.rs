@@ -1,11 +1,11 @@
-//! The part about replicas and other nodes.
+//! Rendering of replica and peer metrics.
 
 use super::{Column, Cores, Line, core, counter, family, gauge, with};
 use crate::metrics::{LedSnapshot, PeerSnapshot};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use std::fmt;
 
-/// A metric's name, its help, and where its value is in what there is several of.
+/// A per-peer or per-topic metric: name, help text and value accessor.
 type Part<T> = (&'static str, &'static str, fn(&T) -> u64);
 
 impl Cores {

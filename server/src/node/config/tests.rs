@@ -24,7 +24,7 @@ fn config(memory_bytes: usize) -> NodeConfig {
 }
 
 #[test]
-fn what_is_handed_out_leaves_a_reserve() {
+fn memory_plan_leaves_a_reserve() {
     for memory in [0, 128 << 20, 1 << 30, 64 << 30] {
         for (cores, homes) in [(1, 1), (2, 2), (2, 8), (16, 16), (64, 64)] {
             let plan = config(memory).memory_plan(cores, homes);

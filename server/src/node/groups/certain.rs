@@ -1,9 +1,8 @@
-//! Which answers of a coordinator are given only once it is certain that it still is one.
+//! Decides which coordinator responses need a leadership check before they are returned.
 //!
-//! A leader that was stuck, or cut off, may not know yet that another one leads. What it writes comes to nothing, and whoever asked is told that; but what it answers
-//! from memory may be old. An old refusal ends a consumer or a producer for good, and an old success says of something that it was done which was not. So what
-//! was not written for this answer is confirmed by a majority before it is told. Signs of life are not, as long as they are answered with success, or a
-//! refusal that has the member come again: there are many of them, and the member learns of a newer coordinator with the next one.
+//! A stalled or partitioned leader may not know that it was deposed. Its writes fail and the client sees that, but responses served from memory may be stale. A stale error can stop a consumer or producer permanently, and a stale success reports something that never happened. So a response that involved no write is returned only after a quorum confirms leadership.
+//!
+//! Heartbeats that succeed or make the member retry are exempt: they are frequent, and the next one reveals the new coordinator.
 
 use crate::{
     coordinator::{
@@ -19,9 +18,9 @@ use millpond_wire::messages::{
 };
 use std::collections::BTreeSet;
 
-/// What a coordinator answers.
+/// A response of a coordinator.
 pub(super) trait Answer {
-    /// Whether it rests on nothing but what the coordinator remembers.
+    /// Whether the response is based only on in-memory state.
     fn is_from_memory(&self) -> bool;
 }
 
@@ -37,13 +36,13 @@ macro_rules! answers {
 }
 
 answers!((), Done, GroupHeartbeatReply, Joined, Synced, Beaten => |_| false);
-// What was kept was written; what was not is said from memory.
+// Accepted offsets were written; rejections come from memory.
 answers!(CommitOffsetsReply => |reply| !reply.failures.is_empty());
-// What is not known is not deleted, and that is told as success.
+// Deleting an unknown offset writes nothing and reports success.
 answers!(BTreeSet<String> => |_| true);
 answers!(FetchOffsetsReply, (FetchOffsetsReply, BTreeSet<(String, u32)>) => |_| true);
 answers!(DescribeGroupReply, classic::Described, consumer::Described, DescribedTransaction => |_| true);
-// An end that is asked for again is not written again, nor is what is in a transaction already; a number of one is told.
+// A repeated end request or an already added partition writes nothing; the transaction number comes from memory.
 answers!(Step, JoinTransactionReply, u32 => |_| true);
 answers!(Failure => is_final);
 answers!(coordinator::Refused, TransactionRefusal => |_| true);
@@ -58,7 +57,7 @@ impl<T: Answer, E: Answer> Answer for Result<T, E> {
     }
 }
 
-/// That there is nothing is told, too.
+/// A "not found" result also comes from memory.
 impl<T: Answer> Answer for Option<T> {
     fn is_from_memory(&self) -> bool {
         self.as_ref().is_none_or(Answer::is_from_memory)
@@ -77,9 +76,9 @@ mod tests {
     use crate::{coordinator::transactions::Who, node::not_owner};
     use millpond_wire::messages::{Code, CommitFailure};
 
-    /// Ends for good, and ends that were decided before, are not told by whoever is not certain; what has its member come again is, since there is so much of it.
+    /// Fatal errors and previously decided outcomes need a leadership check; frequent retriable errors do not.
     #[test]
-    fn what_nobody_comes_back_from_is_confirmed() {
+    fn final_responses_need_a_leadership_check() {
         type Refused<T> = Result<Result<T, classic::Refused>, Failure>;
         let fenced = || classic::Refused::Fenced { instance: "one".into() };
         assert!(Refused::<()>::Ok(Err(fenced())).is_from_memory());

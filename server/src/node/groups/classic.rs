@@ -1,4 +1,4 @@
-//! Classic groups of Kafka's next to their coordinator: whoever joins or asks for a part waits here, and no longer than the group does.
+//! Requests of Kafka's classic group protocol, run on the coordinator's core. JoinGroup and SyncGroup wait here, bounded by the group's timeouts.
 
 use super::{Core, Held, ROOM_WAIT, await_room, not_owner};
 use crate::{
@@ -12,14 +12,14 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{CommitOffsetsReply, DescribeGroup, DescribeGroupReply, Failure, Position, TopicPartitions};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
-/// How long one waits before it looks whether this node still leads, and whether it is to stop.
+/// Interval between leadership and shutdown checks while waiting.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What is answered, or why it is not; the failure is one of the node.
+/// Result of a group request: the outer error is a node failure, the inner one a protocol error.
 pub(super) type Answered<T> = Result<Result<T, Refused>, Failure>;
 
 impl<R: Rt> Core<R> {
-    /// A member joins the next generation of its group: answered when that begins.
+    /// Joins a member to its group's next generation and returns when that generation starts.
     pub async fn join_group(self: &Rc<Self>, join: Join) -> Answered<Joined> {
         let new_id = self.new_member_id(join.instance.as_deref().unwrap_or(&join.client_id));
         let (group, name) = (join.group.clone(), join.group.clone());
@@ -36,7 +36,7 @@ impl<R: Rt> Core<R> {
         self.with_group(&name, move |_, held, _| async move { Ok(held.coordinator.borrow_mut().check_share(&user, &group)) }).await
     }
 
-    /// A member asks for its part: answered when the leader has shared out, and that is synced.
+    /// Returns a member's assignment once the group leader has sent it and it is durable.
     pub async fn sync_group(self: &Rc<Self>, sync: Sync) -> Answered<Synced> {
         let group = sync.speaker.group.clone();
         self.with_group(&group, move |core, held, partition| async move {
@@ -45,14 +45,14 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// A member's sign of life.
+    /// Handles a member's heartbeat.
     pub async fn beat_group(self: &Rc<Self>, speaker: Speaker) -> Answered<()> {
         let group = speaker.group.clone();
         self.with_group(&group, move |core, held, _| async move { Ok(held.coordinator.borrow_mut().beat_classic(core.now_ms(), &speaker)) })
             .await
     }
 
-    /// Members leave, each answered for itself.
+    /// Removes members from a group, with one result per member.
     pub async fn leave_group(self: &Rc<Self>, group: String, who: Vec<Leaver>) -> Answered<Vec<Result<(), Refused>>> {
         let name = group.clone();
         self.with_group(&name, move |core, held, partition| async move {
@@ -64,9 +64,9 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Keeps positions of a member, or from outside: synced before the answer.
+    /// Commits offsets for a member or a standalone client and returns once they are durable.
     ///
-    /// They are kept for `retention_ms` if the client says so.
+    /// `retention_ms`, if set, overrides how long they are retained.
     pub async fn commit_group(
         self: &Rc<Self>,
         speaker: Speaker,
@@ -86,7 +86,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Forgets positions of a group; the topics whose positions stay, since a member subscribes to them.
+    /// Deletes committed offsets of a group. Returns the topics that were skipped because a member subscribes to them.
     pub async fn delete_offsets(self: &Rc<Self>, group: String, parts: Vec<TopicPartitions>) -> Result<BTreeSet<String>, Failure> {
         let name = group.clone();
         self.with_group(&name, move |core, held, partition| async move {
@@ -103,7 +103,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// A classic group with members, or what is told of one of another sort, without where its partitions begin and end.
+    /// Describes a classic group with members. Any other group yields its generic description, without start and end offsets, as the inner `Err`.
     pub async fn described_group(self: &Rc<Self>, group: String) -> Result<Result<Described, DescribeGroupReply>, Failure> {
         let name = group.clone();
         self.with_group(&name, move |_, held, _| async move {
@@ -116,7 +116,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Begins something in a group, and waits for what comes of it.
+    /// Starts a group operation, persists its records and waits for its result.
     async fn begin_in_group<T>(
         self: &Rc<Self>,
         held: &Held,
@@ -167,7 +167,7 @@ impl<R: Rt> Core<R> {
             if self.stopping.get() || here.serves() != Ok(held.term) {
                 return Err(not_owner(None));
             }
-            // Whoever has shared out may have gone away while that was written.
+            // The request that wrote the assignment may have been cancelled before applying it.
             self.apply_until(held, here.state()?.high_watermark);
             for gone in held.coordinator.borrow_mut().tick(self.now_ms(), group) {
                 tracing::info!(consumer_group = gone.group, member = gone.member, "a member did not come into the next generation");
@@ -179,7 +179,7 @@ impl<R: Rt> Core<R> {
         self.rt.mono() / 1_000_000
     }
 
-    /// An id that nobody ever had: chance says so.
+    /// Generates a random, unique member id.
     pub(super) fn new_member_id(&self, name: &str) -> String {
         const NAME_BYTES_MAX: usize = 128;
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];

@@ -1,4 +1,4 @@
-//! Groups of Kafka's newer sort next to their coordinator: whatever a member is told was written and synced before.
+//! Requests of Kafka's consumer group protocol (KIP-848), run on the coordinator's core. State is durable before a member sees it.
 
 use super::{Core, Held, ROOM_WAIT, Seat, await_room, classic::Answered};
 use crate::{
@@ -13,7 +13,7 @@ use millpond_wire::messages::{Failure, FetchOffsetsReply};
 use std::{collections::BTreeSet, rc::Rc};
 
 impl<R: Rt> Core<R> {
-    /// A member's sign of life.
+    /// Handles a member's heartbeat.
     pub async fn beat_consumer(self: &Rc<Self>, beat: Beat) -> Answered<Beaten> {
         let new_id = self.new_member_id(beat.instance.as_deref().unwrap_or(&beat.client_id));
         let group = beat.group.clone();
@@ -27,7 +27,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// A group of this sort; nothing if it has no members.
+    /// Describes a KIP-848 group; `None` if it has no members.
     pub async fn described_consumer(self: &Rc<Self>, group: String) -> Result<Option<Described>, Failure> {
         let name = group.clone();
         self.with_group(&name, move |core, held, partition| async move {
@@ -39,8 +39,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// All positions of a group, for one of its members, or for anybody: then its generation, or epoch, is -1. And the partitions
-    /// whose positions wait for the end of a transaction.
+    /// Returns all committed offsets of a group and the partitions with pending transactional offsets. A non-member passes generation (or epoch) -1.
     pub async fn fetch_group(self: &Rc<Self>, speaker: Speaker) -> Answered<(FetchOffsetsReply, BTreeSet<(String, u32)>)> {
         let group = speaker.group.clone();
         self.with_group(&group, move |core, held, partition| async move {
@@ -53,13 +52,13 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Writes what has changed in groups, and waits until that and all before it lasts.
+    /// Appends pending group changes and waits until they and all earlier records are durable.
     pub(super) async fn settle_changed(&self, here: &Partition<R>, held: &Seat) -> Result<(), Failure> {
         held.coordinator.borrow_mut().write_changed(|records| self.put(here, held, records))?;
         self.settle(here, held).await
     }
 
-    /// Writes what has changed in groups by the clock or the catalog; nobody waits for it.
+    /// Appends group changes caused by timeouts or catalog updates, without waiting for them to commit.
     pub(super) fn write_groups_at_leisure(&self, partition: u32, held: &Held) {
         let Ok(here) = self.offsets(partition) else { return };
         held.coordinator.borrow_mut().note_departures();

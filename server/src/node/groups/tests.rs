@@ -1,4 +1,4 @@
-//! Positions of groups on a whole core: what is kept, whoever asks when.
+//! Tests of committed offsets, membership and transactions on a whole core.
 
 use super::*;
 use crate::{
@@ -39,10 +39,9 @@ fn run<F: Future<Output = ()> + 'static>(seed: u64, test: impl FnOnce(Node) -> F
     done.expect("it runs to its end");
 }
 
-/// A commit that is written and not synced yet will be kept: whoever asks meanwhile, to go on from there, must not be told of the one
-/// before.
+/// An offset fetch must not return the previous offset while a newer commit is appended but not yet synced.
 #[test]
-fn whoever_asks_is_told_of_commits_under_way() {
+fn offset_fetch_waits_for_in_flight_commits() {
     for_seeds(20, |seed| {
         run(seed, |core| async move {
             create(&core).await;
@@ -62,10 +61,9 @@ fn whoever_asks_is_told_of_commits_under_way() {
     });
 }
 
-/// Members are not written down. One that had read further than it had committed joins again after a restart and goes on from what was
-/// committed; what it had sent before and repeats is not to be taken for a commit of the new membership.
+/// Native group members are not persisted. After a restart a member rejoins and resumes from the committed offset; a retried commit from its old membership must be fenced.
 #[test]
-fn memberships_end_with_the_node() {
+fn native_membership_is_lost_on_restart() {
     for_seeds(20, |seed| {
         let sim = Sim::new(seed);
         let beat = |epoch| GroupHeartbeat {
@@ -101,10 +99,9 @@ fn memberships_end_with_the_node() {
     });
 }
 
-/// Tombstones for the positions of a topic that is gone are written in the background: they must not bury what was committed in the next
-/// one of its name.
+/// Background tombstones for a deleted topic's offsets must not delete offsets committed for a new topic of the same name.
 #[test]
-fn a_position_outlives_the_topic_before_its_own() {
+fn offset_of_recreated_topic_survives_tombstones() {
     for_seeds(20, |seed| {
         run(seed, |core| async move {
             create(&core).await;
@@ -127,7 +124,7 @@ fn batch(producer_id: i64, sequence: i32) -> bytes::BytesMut {
     builder.build(Some(millpond_batch::Producer { id: producer_id, epoch: 0, base_sequence: sequence })).expect("built")
 }
 
-/// Appends a batch of a transaction of which no coordinator has heard, as if that had been forgotten: nothing else makes one hang.
+/// Appends a transactional batch that no coordinator knows about, which is the only way to create a hanging transaction.
 async fn append(core: &Node, producer_id: u64, sequence: i32) -> ProducerView {
     let here = core.partition(core.route("t").expect("known").places[0].group).expect("here");
     let batch = batch(producer_id as i64, sequence);
@@ -136,10 +133,9 @@ async fn append(core: &Node, producer_id: u64, sequence: i32) -> ProducerView {
     here.producer(producer_id).expect("it serves").expect("known")
 }
 
-/// A transaction that nobody will end is given up by hand; one that its coordinator has open, or one that has gone on since somebody looked, is not. What the producer
-/// does next is ended by its coordinator, as ever.
+/// A hanging transaction can be aborted manually, unless its coordinator has it open or the producer has advanced since it was inspected. Later transactions complete normally.
 #[test]
-fn a_transaction_that_hangs_is_given_up_and_no_other() {
+fn only_hanging_transactions_can_be_force_aborted() {
     use crate::coordinator::Part;
     use millpond_wire::messages::{JoinTransaction, TransactionRefusal as Refusal};
     for_seeds(20, |seed| {
@@ -150,14 +146,14 @@ fn a_transaction_that_hangs_is_given_up_and_no_other() {
             let here = core.partition(group).expect("here");
             let aborted = || here.log.aborted(group, Offset(0), Offset(100)).len();
 
-            // Of a producer that nobody looks after.
+            // A producer without a coordinator.
             let seen = append(&core, 900, 0).await;
             assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Ok(()));
             let after = here.producer(900).expect("it serves").expect("known");
             assert_eq!((after.open, after.ended, aborted()), (None, 1, 1));
             assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Err(Refusal::Concurrent), "it was another one");
 
-            // Of one that has a coordinator, which knows nothing of it here.
+            // A producer whose coordinator does not know about this partition.
             let (id, epoch) = core.init_transactions("a".into(), 60_000, None).await.expect("it serves").expect("begun");
             assert_eq!(epoch, 0);
             let seen = append(&core, id, 0).await;
@@ -166,7 +162,7 @@ fn a_transaction_that_hangs_is_given_up_and_no_other() {
             assert_eq!(core.give_up_hanging(&part, id, later).await.expect("it serves"), Ok(()));
             assert_eq!(aborted(), 2);
 
-            // The next one is its coordinator's.
+            // The next transaction is registered with the coordinator.
             let join = JoinTransaction {
                 transactional_id: "a".into(),
                 producer_id: id,
@@ -201,9 +197,9 @@ fn a_large_group_is_deleted_whole() {
     });
 }
 
-/// What a member of Kafka's newer sort is told is synced before: after a power cut it goes on by its epoch with what it owns, and keeps its positions.
+/// KIP-848 member state is synced before it is returned: after a power cut the member keeps its epoch, assignment and offsets.
 #[test]
-fn memberships_of_kafkas_newer_sort_outlive_the_node() {
+fn kip848_membership_survives_restart() {
     use crate::coordinator::{classic::Speaker, consumer::Beat};
     for_seeds(20, |seed| {
         let sim = Sim::new(seed);

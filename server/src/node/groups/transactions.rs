@@ -1,9 +1,7 @@
-//! Transactions next to their coordinator, and where they write.
+//! Transaction requests, on the transaction coordinator's core and on the participants.
 //!
-//! * The leader of a partition, and the coordinator of a group, ask the coordinator of a transaction before they take anything of it
-//!   ([`Core::join_transaction`]); what they took is part of it then, whatever becomes of whoever asked.
-//! * An end is decided when it is written. After that each partition and group is told ([`Core::end_transaction_here`]) until all have ended it; only then is the
-//!   producer answered, and may begin the next one. Whoever is the coordinator when a node has failed goes on with that.
+//! - A partition leader or group coordinator checks with the transaction coordinator before accepting a transactional write ([`Core::join_transaction`]). The write is then part of the transaction even if the caller fails.
+//! - The outcome is decided once it is written. It is then sent to every partition and group ([`Core::end_transaction_here`]) until all have applied it. Only then does the producer get its response and may start the next transaction. After a failover the new coordinator resumes this work.
 
 use super::{Core, Held, ROOM_WAIT, await_room, classic::Answered, not_owner};
 use crate::{
@@ -33,17 +31,17 @@ use std::{
     time::Duration,
 };
 
-/// A producer that ends its transaction waits for so long until that has happened everywhere.
+/// Maximum time a producer waits for its transaction to complete on all participants.
 const END_WAIT: Duration = Duration::from_secs(5);
-/// How long one waits for that before it looks again.
+/// Poll interval during that wait.
 const END_LOOK: Duration = Duration::from_millis(50);
-/// Where a transaction could not be ended it is tried again after this time, and then after twice as long, up to the bound.
+/// Initial backoff after a failure to end a transaction; doubles up to the maximum.
 const END_AGAIN: Duration = Duration::from_millis(10);
 const END_AGAIN_MAX: Duration = Duration::from_secs(1);
-/// How often a commit asks again whether its transaction is open, when others have ended meanwhile.
+/// Maximum attempts of an offset commit to verify its transaction while others end concurrently.
 const COMMIT_TRIES: usize = 16;
 
-/// What is said of a transaction, or why not; the failure is one of the node.
+/// Result of a transaction request: the outer error is a node failure, the inner one a protocol error.
 type Decided<T> = Result<Result<T, Refusal>, Failure>;
 
 impl<R: Rt> Core<R> {
@@ -52,19 +50,19 @@ impl<R: Rt> Core<R> {
         Times { mono_ms: self.now_ms(), wall_ms: self.record_ms(), is_certain }
     }
 
-    /// A producer begins under a transactional id; what it, or one before it, has open is given up.
+    /// Initializes a producer for a transactional id, aborting any transaction that is open under that id.
     pub async fn init_transactions(self: &Rc<Self>, id: String, timeout_ms: u32, known: Option<Who>) -> Decided<Who> {
         let name = id.clone();
         self.decide(id, move |c, now, fresh| c.init_transactions(now, &name, timeout_ms, known, fresh)).await
     }
 
-    /// A producer ends its transaction. Who it is from here on.
+    /// Commits or aborts a transaction. Returns the producer id and epoch to use next.
     pub async fn end_transaction(self: &Rc<Self>, id: String, who: Who, commit: bool, begins_epoch: bool) -> Decided<Who> {
         let name = id.clone();
         self.decide(id, move |c, now, fresh| c.end_transaction(now, &name, who, commit, begins_epoch, fresh)).await
     }
 
-    /// Asks the coordinator of an id until it has decided: with an id that was never used if it needs one, and again after a transaction that is being ended.
+    /// Runs a coordinator operation until it completes, allocating a new producer id or waiting for an ending transaction as needed.
     async fn decide(
         self: &Rc<Self>,
         id: String,
@@ -97,13 +95,13 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Partitions and groups come into a transaction, or are asked whether they are in it, at whoever is its coordinator.
+    /// Adds partitions and groups to a transaction, or verifies that they are in it, forwarding to the coordinator's node if needed.
     pub async fn join_transaction(self: &Rc<Self>, request: &JoinTransaction) -> Result<JoinTransactionReply, Failure> {
         let here = self.join_transaction_here(request.clone()).await;
         self.or_there(Kind::JoinTransaction, request, here).await
     }
 
-    /// The same where this node is the coordinator.
+    /// Adds or verifies participants of a transaction that this node coordinates.
     pub async fn join_transaction_here(self: &Rc<Self>, request: JoinTransaction) -> Result<JoinTransactionReply, Failure> {
         let id = request.transactional_id.clone();
         self.with_group(&id, move |core, held, partition| async move {
@@ -121,7 +119,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Keeps positions of a group as part of a transaction: synced before the answer.
+    /// Commits a group's offsets within a transaction and returns once they are durable.
     pub async fn commit_in_transaction(
         self: &Rc<Self>,
         join: JoinTransaction,
@@ -139,7 +137,7 @@ impl<R: Rt> Core<R> {
                     refusal => return Ok(Ok(Err(refusal.unwrap_or(Refusal::Invalid)))),
                 }
                 await_room(&core.rt, &here.log, ROOM_WAIT).await;
-                // From here on nothing is awaited until the positions are appended: it cannot end in between.
+                // No await from here until the offsets are appended, so the transaction cannot end in between.
                 if held.coordinator.borrow().ends() != ends {
                     continue;
                 }
@@ -155,13 +153,13 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// Ends a transaction in those of these partitions and groups that this node answers for. Where it has not ended.
+    /// Ends a transaction in the listed partitions and groups that this node leads. Returns those where it did not end.
     pub async fn end_transaction_here(self: &Rc<Self>, request: EndTransaction) -> EndTransactionReply {
         let EndTransaction { producer_id, epoch, number, commit, partitions, groups } = request;
         let epoch = i16::try_from(epoch).unwrap_or(i16::MAX);
         let marker = Marker { commit, number: i32::try_from(number).unwrap_or(i32::MAX) };
         let all: Vec<Part> = partitions.iter().flat_map(from_wire).collect();
-        // No transaction writes to what the system keeps, whoever says so.
+        // Transactions never write to internal topics, whatever the request claims.
         let is_ours = |topic: &str| self.route(topic).is_some_and(|route| route.internal);
         let mut left: BTreeSet<&Part> = all.iter().filter(|part| is_ours(&part.topic)).collect();
         let asked: Vec<&Part> = all.iter().filter(|part| !left.contains(part)).collect();
@@ -199,7 +197,7 @@ impl<R: Rt> Core<R> {
         let here = self.offsets(partition)?;
         loop {
             await_room(&self.rt, &here.log, ROOM_WAIT).await;
-            // What was appended before is to be seen.
+            // Apply earlier appends first.
             self.settle(&here, held).await?;
             let records = held.coordinator.borrow_mut().end_in_group(group, producer_id, number, commit, super::RECORDS_PER_BATCH);
             if records.is_empty() {
@@ -209,7 +207,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Waits until a transaction that is being ended has ended, or for as long as it may.
+    /// Waits until an ending transaction has completed or the deadline `until` passes.
     async fn await_end(self: &Rc<Self>, partition: u32, held: &Held, here: &Partition<R>, id: &str, until: u64) -> Result<(), Failure> {
         self.end_soon(partition, held, id);
         loop {
@@ -228,7 +226,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// Has a transaction ended wherever it has written, if nobody does so yet.
+    /// Spawns a task that completes a transaction on all participants, unless one is running.
     fn end_soon(self: &Rc<Self>, partition: u32, held: &Held, id: &str) {
         if !held.ending.borrow_mut().insert(id.to_owned()) {
             return;
@@ -246,7 +244,7 @@ impl<R: Rt> Core<R> {
     async fn finish(self: &Rc<Self>, partition: u32, held: &Held, id: &str) -> Result<(), Failure> {
         let here = self.offsets(partition)?;
         let Some(whole) = held.coordinator.borrow().ending(id) else { return Ok(()) };
-        // It is decided once it is written, and not before.
+        // The decision must be durable before any marker is sent.
         while let Err(failure) = self.settle_changed(&here, held).await {
             if self.stopping.get() || here.serves() != Ok(held.term) {
                 return Err(failure);
@@ -269,9 +267,9 @@ impl<R: Rt> Core<R> {
         self.settle_changed(&here, held).await
     }
 
-    /// Asks all nodes, side by side, to end a transaction where they answer. What is left of it.
+    /// Sends the end request to all participating nodes concurrently. Returns the participants that remain.
     async fn end_everywhere(self: &Rc<Self>, ending: Ending) -> Ending {
-        // A topic that is not known is gone only if nobody else knows it: this node may be behind with the catalog.
+        // The local catalog may be stale: catch up before treating an unknown topic as deleted.
         let is_strange = |(part, id): (&Part, &u64)| self.catalog.borrow().topic(&part.topic).is_none_or(|topic| topic.topic_id != *id);
         if ending.partitions.iter().any(is_strange) && self.catch_up().await.is_err() {
             return ending;
@@ -281,7 +279,7 @@ impl<R: Rt> Core<R> {
         {
             let catalog = self.catalog.borrow();
             for (part, topic_id) in &ending.partitions {
-                // Of a topic that is gone there is nothing to end.
+                // Skip deleted topics.
                 let topic = catalog.topic(&part.topic).filter(|topic| topic.topic_id == *topic_id);
                 let Some(at) = topic.and_then(|topic| topic.partitions.get(part.partition as usize)) else { continue };
                 by_node.entry(self.answers_for(at)).or_default().0.insert(part);
@@ -320,11 +318,9 @@ impl<R: Rt> Core<R> {
         left
     }
 
-    /// Gives up a transaction that hangs: one that is open in a partition that this node leads, and that no coordinator will end. `seen` is what the partition knows of its
-    /// producer.
+    /// Aborts a hanging transaction: one that is open in a partition led by this node and that no coordinator will end. `seen` is the producer state observed in the partition.
     ///
-    /// A coordinator that has it open, or is ending it, refuses: what is decided there is never torn. Else it takes a number that none of its own markers has; what the
-    /// producer begins later is ended by a larger one. If the producer goes on in the partition meanwhile nothing is ended.
+    /// A coordinator that has the transaction open or is ending it refuses, which preserves atomicity. Otherwise it reserves a transaction number that none of its markers uses; later transactions get higher ones. Nothing is aborted if the producer advances in the partition meanwhile.
     pub async fn give_up_hanging(self: &Rc<Self>, part: &Part, producer_id: u64, seen: ProducerView) -> Decided<()> {
         let ended = u32::try_from(seen.ended).unwrap_or(0);
         let request = DisownTransaction { producer_id, topic: part.topic.to_string(), partition: part.partition, ended };
@@ -339,7 +335,7 @@ impl<R: Rt> Core<R> {
         Ok(if is_ended { Ok(()) } else { Err(Refusal::Concurrent) })
     }
 
-    /// Asks all coordinators: that nobody looks after a producer is known only if each of them says so.
+    /// Queries all coordinators: a transaction is hanging only if none of them claims it.
     async fn disown_transaction(self: &Rc<Self>, request: &DisownTransaction) -> Decided<u32> {
         self.catch_up().await?;
         let mut by_node: BTreeMap<NodeId, BTreeSet<u32>> = BTreeMap::new();
@@ -370,7 +366,7 @@ impl<R: Rt> Core<R> {
         Ok(Ok(number))
     }
 
-    /// The same at those coordinators that this node has.
+    /// Checks that no coordinator on this node claims the transaction, and reserves a number for its abort marker.
     pub async fn disown_transaction_here(self: &Rc<Self>, request: DisownTransaction) -> DisownTransactionReply {
         let route = self.route(OFFSETS);
         let places = route.iter().flat_map(|route| route.places.iter().enumerate()).filter(|(_, place)| place.lives);
@@ -402,7 +398,7 @@ impl<R: Rt> Core<R> {
         reply
     }
 
-    /// Gives up transactions that are open for too long, and goes on with those that are being ended.
+    /// Aborts timed-out transactions and resumes those that are ending.
     pub(super) fn expire_transactions(self: &Rc<Self>, partition: u32, held: &Held) {
         let ending = held.coordinator.borrow_mut().expire_transactions(self.times());
         for id in ending {
@@ -410,20 +406,20 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    /// What partitions that this node answers for know of a producer.
+    /// Returns a producer's state in partitions that this node leads.
     pub async fn producer_in(self: &Rc<Self>, partitions: &[(&str, u32)], producer_id: u64) -> Vec<Result<Option<ProducerView>, Failure>> {
         let look = move |partition: Rc<Partition<R>>, ()| std::future::ready(partition.producer(producer_id));
         self.at_partitions(partitions.iter().map(|(topic, partition)| (*topic, *partition, ())), look).await
     }
 
-    /// What partitions that this node answers for know of all their producers.
+    /// Returns the state of all producers in partitions that this node leads.
     pub async fn producers_in(self: &Rc<Self>, partitions: &[(&str, u32)]) -> Vec<Result<Vec<(i64, ProducerView)>, Failure>> {
         let look =
             |partition: Rc<Partition<R>>, ()| std::future::ready(partition.serves().map(|_| partition.log.producers(partition.group)));
         self.at_partitions(partitions.iter().map(|(topic, partition)| (*topic, *partition, ())), look).await
     }
 
-    /// A transactional id that this node looks after.
+    /// Describes a transactional id that this node coordinates.
     pub async fn described_transaction(self: &Rc<Self>, id: String) -> Result<Option<DescribedTransaction>, Failure> {
         let name = id.clone();
         self.with_group(&name, move |core, held, partition| async move {
@@ -434,7 +430,7 @@ impl<R: Rt> Core<R> {
         .await
     }
 
-    /// All transactional ids that this node looks after.
+    /// Lists all transactional ids that this node coordinates.
     pub async fn transactions_here(self: &Rc<Self>) -> Result<Vec<(String, DescribedTransaction)>, Failure> {
         let mut every = Vec::new();
         for core in self.core_ids() {
@@ -454,7 +450,7 @@ fn from_wire(of: &TopicPartitions) -> impl Iterator<Item = Part> + use<> {
     of.partitions.clone().into_iter().map(move |partition| Part { topic: Arc::clone(&topic), partition })
 }
 
-/// Waits for all of them, side by side.
+/// Runs futures concurrently and returns their outputs in completion order.
 async fn all<T>(futures: Vec<impl Future<Output = T>>) -> Vec<T> {
     let mut running: Vec<Pin<Box<_>>> = futures.into_iter().map(Box::pin).collect();
     let mut done = Vec::with_capacity(running.len());

@@ -9,7 +9,7 @@ use millpond_raft::Membership;
 use millpond_runtime::{NodeId, sim::Sim};
 use std::collections::BTreeMap;
 
-/// The writer asks whether an answer is ready, and takes it without waiting: an entry that is lost sight of is ready, and is no success.
+/// The writer takes ready results without waiting. A proposal with an unknown outcome is ready, but must not be reported as a success.
 #[test]
 fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
     let sim = Sim::new(1);

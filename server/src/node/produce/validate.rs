@@ -1,8 +1,6 @@
-//! Validation of what clients produce, on the core that received it and before anything else is done with it.
+//! Validation of produced batches, done first and on the receiving core.
 //!
-//! Most batches are validated at once. A large one takes several steps, between which other tasks of the core run; its producer's later batches wait for it, so that they
-//! stay in order. Decompressors keep memory between steps, so only one batch of a core at a time is in the middle of being decompressed: that is at most 16 MiB, for a
-//! batch that needs it, out of the reserve in [`MemoryPlan`](crate::node::config::MemoryPlan).
+//! Most batches take one step. A large one takes several and yields in between; later batches of its producer wait, which preserves order. Decompressors hold memory between steps, so only one batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in [`MemoryPlan`](crate::node::config::MemoryPlan).
 
 use crate::{catalog::TopicSettings, node::Core};
 use bytes::BytesMut;
@@ -11,7 +9,7 @@ use millpond_runtime::Rt;
 use millpond_wire::messages::{BadRecord, Code, Failure};
 use std::cell::RefCell;
 
-/// What a topic accepts.
+/// A topic's validation rules for produced batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepts {
     /// The longest batch, in bytes (`max.message.bytes`).
@@ -42,7 +40,7 @@ impl Accepts {
     }
 }
 
-/// What the validation of a core's batches needs.
+/// Per-core state for batch validation.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Validator {
     /// Kept for the next batch; empty while one is validated.
@@ -52,7 +50,7 @@ pub(in crate::node) struct Validator {
 }
 
 impl<R: Rt> Core<R> {
-    /// Validates a batch as it came, and corrects its header.
+    /// Validates a received batch and corrects its header.
     pub(super) async fn validate(&self, accepts: Accepts, batch: &mut BytesMut) -> Result<Header, Failure> {
         // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with it.
         check_length(batch.len(), accepts.batch_bytes_max)?;
@@ -81,7 +79,7 @@ impl<R: Rt> Core<R> {
             if validation.holds_memory() && turn.is_none() {
                 turn = self.validator.turn.try_lock().ok();
                 if turn.is_none() {
-                    // It holds nothing while it waits, and begins again.
+                    // Release all memory while waiting for the lock, then restart.
                     drop(validation);
                     *scratch = Scratch::default();
                     turn = Some(self.validator.turn.lock().await);
@@ -102,7 +100,7 @@ pub(in crate::node) fn check_length(len: usize, max: usize) -> Result<(), Failur
     Err(Failure::new(Code::TooLarge, message, "send smaller batches, or raise max.message.bytes"))
 }
 
-/// What the producer is told.
+/// Maps a validation error to the failure returned to the producer.
 fn refusal(error: &BatchError) -> Failure {
     let is_untimely = |record: &RecordError| matches!(record.fault, RecordFault::Timestamp { .. });
     let (code, advice) = match error {

@@ -27,7 +27,7 @@ fn partition(core: &Node) -> Rc<Partition<SimRt>> {
     core.partition(core.route("t").expect("known").places[0].group).expect("here")
 }
 
-/// Appends one batch of so many records, of a transaction of this producer if there is one; returns once it is synced.
+/// Appends one batch of `records` records, transactional if `producer_id` is set, and waits for the sync.
 async fn append(core: &Node, records: usize, producer_id: Option<i64>) {
     let mut builder = Builder::new(Compression::None, 100);
     if producer_id.is_some() {
@@ -81,9 +81,9 @@ fn positions_outside_the_log_are_out_of_range_at_both_isolation_levels() {
     });
 }
 
-/// With `acks=1` the ack comes before the sync. Whoever then asks for the end, or reads without patience, finds the record; nobody sees it before it is synced.
+/// With `acks=1` the ack precedes the sync. A following end offset lookup or zero-wait fetch finds the record, but it is never visible before the sync.
 #[test]
-fn records_that_the_leader_alone_has_acknowledged_are_found_at_once() {
+fn acks_1_records_are_visible_to_the_next_read() {
     run(|core| async move {
         for offset in 0..3 {
             let acked = core.produce("t", 0, batch(&core), false, None).await;

@@ -18,7 +18,7 @@ use Permission::{Allow, Deny};
 use ResourceType::{Group, Topic};
 
 #[test]
-fn what_nobody_lets_is_forbidden_and_forbidding_wins() {
+fn default_is_deny_and_deny_overrides_allow() {
     let acls = of([
         acl(Topic, "orders", Literal, "User:ann", Read, Allow),
         acl(Topic, "order", Prefixed, "User:bob", All, Allow),
@@ -52,7 +52,7 @@ fn hosts_and_implied_operations() {
 }
 
 #[test]
-fn some_resource_may_be_there() {
+fn allows_some_accounts_for_deny_rules() {
     let some = |acls: &[&Acl]| of(acls.iter().map(|acl| (*acl).clone())).allows_some("User:ann", "::1", Write, Topic);
     let let_one = acl(Topic, "ab", Literal, "User:ann", Write, Allow);
     let let_some = acl(Topic, "ab", Prefixed, "User:*", All, Allow);
@@ -71,7 +71,7 @@ fn some_resource_may_be_there() {
 }
 
 #[test]
-fn acls_that_could_never_fit_are_refused() {
+fn acls_that_cannot_match_are_rejected() {
     let good = acl(Topic, "t", Literal, "User:ann", Read, Allow);
     assert_eq!(good.clone().checked(), Ok(good.clone()));
     for wrong in [
@@ -94,7 +94,7 @@ fn acls_that_could_never_fit_are_refused() {
 }
 
 #[test]
-fn filters_mean_what_kafkas_mean() {
+fn filters_match_as_in_kafka() {
     let literal = acl(Topic, "ab", Literal, "User:ann", Read, Allow);
     let prefixed = acl(Topic, "a", Prefixed, "User:ann", Read, Allow);
     let all = acl(Topic, "*", Literal, "User:ann", Read, Allow);
@@ -121,7 +121,7 @@ fn filters_mean_what_kafkas_mean() {
     assert!(filter(&|f| f.permission = Some(Allow)) && !filter(&|f| f.permission = Some(Deny)));
 }
 
-/// Reads all ACLs from the first to the last.
+/// Reference implementation that scans all ACLs.
 fn naive(acls: &[Acl], principal: &str, host: &str, operation: Operation, resource: ResourceType, name: &str) -> bool {
     let about = |acl: &&Acl| {
         let named = match acl.pattern {
@@ -144,7 +144,7 @@ fn naive(acls: &[Acl], principal: &str, host: &str, operation: Operation, resour
     acls.iter().filter(about).any(allows) && !acls.iter().filter(about).any(denies)
 }
 
-/// Names that have much in common, and characters of several bytes.
+/// Generates names with shared prefixes and multi-byte characters.
 fn names() -> impl Strategy<Value = String> {
     prop_oneof![4 => "[abé]{1,5}", 1 => Just("*".to_owned())]
 }
@@ -166,7 +166,7 @@ fn acls() -> impl Strategy<Value = Acl> {
 
 proptest! {
     #[test]
-    fn checks_agree_with_reading_all_of_them(kept in vec(acls(), 0..30), gone in vec(acls(), 0..10), asked in vec((names(), select(Operation::ALL.to_vec())), 20)) {
+    fn indexed_check_agrees_with_linear_scan(kept in vec(acls(), 0..30), gone in vec(acls(), 0..10), asked in vec((names(), select(Operation::ALL.to_vec())), 20)) {
         let mut all = Acls::default();
         kept.iter().chain(&gone).cloned().for_each(|acl| all.insert(acl));
         all.check();
@@ -178,7 +178,7 @@ proptest! {
                 for (host, resource) in [("10.0.0.1", Topic), ("10.0.0.2", Group)] {
                     let expected = naive(&left, principal, host, operation, resource, &name);
                     prop_assert_eq!(all.allows(principal, host, operation, resource, &name), expected, "{} {:?} {}", principal, operation, name);
-                    // What is allowed for one resource is allowed for some.
+                    // `allows` implies `allows_some`.
                     prop_assert!(!expected || all.allows_some(principal, host, operation, resource));
                 }
             }
@@ -187,9 +187,9 @@ proptest! {
         prop_assert_eq!(all, Acls::default());
     }
 
-    /// Whatever some resource is allowed by, there is a name for it: one of the ACLs', or one that begins so.
+    /// `allows_some` holds if any candidate is allowed: an ACL's name, or a name with that prefix.
     #[test]
-    fn some_resource_is_one_that_there_could_be(kept in vec(acls(), 0..12)) {
+    fn allows_some_holds_if_any_name_is_allowed(kept in vec(acls(), 0..12)) {
         let mut all = Acls::default();
         kept.iter().cloned().for_each(|acl| all.insert(acl));
         for operation in [Read, Write, Describe] {

@@ -9,12 +9,12 @@ fn strangers() -> Strangers {
     Strangers::new(&[7; 32])
 }
 
-/// What the client says second, and what it expects to hear then, by RFC 5802 word for word.
+/// Computes the client-final message and the expected server-final message, exactly as in RFC 5802.
 fn prove(mechanism: Mechanism, first_bare: &str, server_first: &str, password: &[u8], header: &str) -> (String, String) {
     prove_again(mechanism, first_bare, server_first, password, header, "")
 }
 
-/// The same with something in front of the nonce.
+/// Like `prove`, with `again` prepended to the nonce.
 fn prove_again(mechanism: Mechanism, first_bare: &str, server_first: &str, password: &[u8], header: &str, again: &str) -> (String, String) {
     let part = |name: &str| server_first.split(',').find_map(|part| part.strip_prefix(name)).expect("it is there");
     let (nonce, salt, iterations) = (part("r="), base64::decode(part("s=")).expect("base64"), part("i=").parse().expect("a number"));
@@ -45,9 +45,9 @@ fn exchange(mechanism: Mechanism, header: &str, name: &str, known: Option<&Crede
     Ok(user)
 }
 
-/// librdkafka before 2.6.1 says its nonce once more in front of both (its pull request 4895). Nothing else may stand there.
+/// librdkafka before 2.6.1 repeats its nonce before the combined nonce (its pull request 4895). No other prefix is accepted.
 #[test]
-fn a_nonce_that_is_said_twice_is_taken() {
+fn repeated_client_nonce_is_accepted() {
     let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", MANY);
     for (again, is_taken) in [("", true), ("theirs", true), ("theirstheirs", false), ("others", false)] {
         let begun = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", &nonce(), &strangers(), |_| Some(credential.clone()));
@@ -59,7 +59,7 @@ fn a_nonce_that_is_said_twice_is_taken() {
 }
 
 #[test]
-fn the_exchange_of_rfc_7677() {
+fn rfc_7677_test_vector() {
     let salt = base64::decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
     let mut salted = [0; 32];
     ring::pbkdf2::derive(ring::pbkdf2::PBKDF2_HMAC_SHA256, MANY, &salt, b"pencil", &mut salted);
@@ -79,7 +79,7 @@ fn the_exchange_of_rfc_7677() {
 }
 
 #[test]
-fn users_come_in_by_both_mechanisms_with_their_password_alone() {
+fn both_mechanisms_accept_only_the_correct_password() {
     for mechanism in Mechanism::ALL {
         let credential = Credential::of_password(mechanism, b"secret", MANY);
         assert_eq!(credential.fault(mechanism), None);
@@ -97,7 +97,7 @@ fn users_come_in_by_both_mechanisms_with_their_password_alone() {
 }
 
 #[test]
-fn who_is_no_user_is_not_told_so() {
+fn unknown_user_is_not_revealed() {
     let ask = |name: &str| {
         let first = format!("n,,n={name},r=theirs");
         let (_, answer) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &strangers(), |_| None).expect("it begins");
@@ -118,7 +118,7 @@ fn who_is_no_user_is_not_told_so() {
 }
 
 #[test]
-fn first_messages_that_are_refused() {
+fn invalid_client_first_messages_are_rejected() {
     let ask = |first: &str| Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &strangers(), |_| None).map(drop);
     assert_eq!(ask("n,,n=user,r=nonce,whatever=x"), Ok(()), "an extension that may be left out");
     assert_eq!(ask("n,,n=user,r=nonce,tokenauth=true"), Err(Refused::Unsupported("a delegation token")));
@@ -152,7 +152,7 @@ fn first_messages_that_are_refused() {
 }
 
 #[test]
-fn last_messages_that_are_refused() {
+fn invalid_client_final_messages_are_rejected() {
     let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", MANY);
     let bare = "n=user,r=theirs";
     let say = |change: &dyn Fn(String) -> String| {
@@ -182,7 +182,7 @@ fn last_messages_that_are_refused() {
 
 proptest! {
     #[test]
-    fn whatever_comes_is_answered(bytes: Vec<u8>, last: Vec<u8>) {
+    fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, last: Vec<u8>) {
         let begun = Scram::begin(Mechanism::ScramSha256, &bytes, "ours", &strangers(), |_| None);
         prop_assert!(begun.is_err() || bytes.len() > 8);
         let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &strangers(), |_| None).expect("it begins");
@@ -190,7 +190,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_nearly_is_a_message_is_answered(
+    fn almost_valid_messages_do_not_panic(
         first in "[ynp](=.{0,3})?,(a=.{0,5})?,(m=.{0,2},)?n=.{0,8}(=2C|=3D|=)?.{0,4},r=.{0,8}(,.{0,3}=.{0,4})?",
         last in "c=(biws|.{0,4}),r=(theirs|.{0,3})(ours|.{0,3}),(.{0,3}=.{0,3},)?p=[A-Za-z0-9+/]{0,44}={0,3}",
     ) {
@@ -203,7 +203,7 @@ proptest! {
     }
 
     #[test]
-    fn names_are_read_as_they_were_written(name in ".{1,60}") {
+    fn name_escaping_round_trips(name in ".{1,60}") {
         prop_assume!(!name.contains('\0') && name.len() <= USER_BYTES_MAX);
         let written = name.replace('=', "=3D").replace(',', "=2C");
         prop_assert_eq!(name_of(&written), Ok(name));

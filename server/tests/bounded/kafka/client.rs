@@ -1,4 +1,4 @@
-//! A client of Kafka's protocol that says what it is told to, and looks at what it is answered.
+//! A raw Kafka client that sends arbitrary bytes and checks the framing of responses.
 
 use super::requests::{NUMBER, Sound, frame, of};
 use crate::node::{Node, PATIENCE};
@@ -8,16 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Larger than any answer.
+/// Upper bound on the size of a response.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// One connection.
 pub(crate) struct Raw(TcpStream);
 
-/// What came back until the end of a connection.
+/// Summary of the data received on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Heard {
-    /// Whole answers.
+    /// Number of complete responses.
     pub(crate) answers: usize,
     /// The server has closed the connection.
     pub(crate) closed: bool,
@@ -32,23 +32,23 @@ impl Raw {
         Self(stream)
     }
 
-    /// Sends; the server may have closed the connection, which is for those who read to find.
+    /// Sends bytes and ignores errors. The next read detects a closed connection.
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         let _ = self.0.write_all(bytes);
     }
 
-    /// Sends for at most so long: whoever does not listen to the answers is not listened to at some time.
+    /// Sends with a write timeout, because the server eventually stops reading from a client that reads no responses.
     pub(crate) fn send_within(&mut self, bytes: &[u8], wait: Duration) {
         self.0.set_write_timeout(Some(wait)).expect("a socket");
         let _ = self.0.write_all(bytes);
     }
 
-    /// Says that nothing more will come.
+    /// Shuts down the write side.
     pub(crate) fn end(&mut self) {
         let _ = self.0.shutdown(Shutdown::Write);
     }
 
-    /// The next answer behind its number; nothing if the connection has ended.
+    /// Returns the next response without its correlation ID, or `None` if the connection is closed.
     pub(crate) fn answer(&mut self) -> Option<Vec<u8>> {
         let mut len = [0; 4];
         match self.0.read_exact(&mut len) {
@@ -64,7 +64,7 @@ impl Raw {
         Some(answer.split_off(4))
     }
 
-    /// Listens to what is answered, for at most `wait`.
+    /// Reads responses until the connection closes or `wait` elapses.
     pub(crate) fn listen(&mut self, wait: Duration) -> Heard {
         let until = Instant::now() + wait;
         let (mut heard, mut buf, mut piece) = (Heard { answers: 0, closed: false }, Vec::new(), vec![0; 64 << 10]);
@@ -87,7 +87,7 @@ impl Raw {
     }
 }
 
-/// Takes the answers that are whole off the front.
+/// Removes the complete responses from `buf` and returns their number.
 fn whole(buf: &mut Vec<u8>) -> usize {
     let mut answers = 0;
     while let Some(len) = buf.first_chunk::<4>().map(|len| u32::from_be_bytes(*len) as usize) {
@@ -101,7 +101,7 @@ fn whole(buf: &mut Vec<u8>) -> usize {
     answers
 }
 
-/// Sound requests of all APIs that a server advertises, in all versions.
+/// Returns a valid request for every API and version that the server advertises.
 pub(crate) fn advertised(node: &Node) -> Vec<Sound> {
     let mut raw = Raw::connect(&node.address());
     raw.send(&frame(18, 0, false, &[]));

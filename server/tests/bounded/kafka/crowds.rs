@@ -1,4 +1,4 @@
-//! Crowds that say next to nothing: a byte, half a head, half a request.
+//! Many connections that stall after one byte, a partial header or a partial request.
 
 use super::requests::frame;
 use crate::{
@@ -10,10 +10,10 @@ use bytes::Bytes;
 use std::time::{Duration, Instant};
 
 const CONNECTIONS: usize = 5_000;
-/// So much memory has room for so many connections.
+/// Memory budget that is sufficient for `CONNECTIONS` connections.
 const MEMORY: Memory = Memory::mib(384);
 const PUSH: Duration = Duration::from_secs(10);
-/// The first frame must come within ten seconds, which is looked at once a second; the rest is for a machine that is busy.
+/// Deadline for the close: the ten-second timeout for the first frame (checked once a second), plus slack for a busy machine.
 const CLOSED_WITHIN: Duration = Duration::from_secs(25);
 
 #[test]
@@ -30,16 +30,16 @@ fn five_thousand_connections_that_send_one_byte_do_no_harm() {
     honest.round(&node);
     assert!(before.elapsed() < SERVED_WITHIN, "others are served as ever");
     println!("{} with {CONNECTIONS} connections of one byte, {} before serving", node.resident(), node.base());
-    // Who has not said a whole request by then never will.
+    // Connections without a complete request time out.
     crowd.await_end();
     assert!(began.elapsed() < CLOSED_WITHIN + PUSH, "they were closed after {:?} only", began.elapsed());
     honest.round(&node);
     node.check_memory();
 }
 
-/// Halves of first requests, of heads, and of second ones.
+/// Connections stall in the header or body of the first request, or in the second request.
 #[test]
-fn half_requests_and_silence_are_closed_in_time() {
+fn connections_with_partial_requests_time_out() {
     let node = Node::start();
     let mut honest = Honest::new(&node);
     let hello = frame(18, 0, false, &[]);
@@ -47,7 +47,7 @@ fn half_requests_and_silence_are_closed_in_time() {
     crowd.give(|n| Bytes::copy_from_slice(&hello[..1 + n % (hello.len() - 1)]));
     crowd.push(PUSH);
     let mut large = Crowd::silent(&node, 300);
-    // Four MiB are announced, and a little comes.
+    // Declare 4 MiB but send only a small part.
     let beginning = [&(4_u32 << 20).to_be_bytes()[..], &[0, 0, 0, 3, 0, 0, 0, 1], &[0; 60_000]].concat();
     large.give(|_| Bytes::from(beginning.clone()));
     large.push(PUSH);

@@ -1,4 +1,4 @@
-//! Requests that are cut, that lie about lengths and counts, and that have garbage before, in and behind them: each API, each version.
+//! Malformed requests for every API and version: truncation, wrong lengths and counts, and inserted garbage.
 
 use super::{
     client::{Heard, Raw, advertised},
@@ -10,32 +10,32 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Connections that are tried at the same time.
+/// Number of concurrent connections.
 const AT_ONCE: usize = 100;
-/// What may wait for something that does not come is not waited for longer.
+/// Timeout for requests that may legitimately block.
 const WAITS_MAX: Duration = Duration::from_secs(3);
-/// Fetch, JoinGroup and SyncGroup, which may wait, and what comes to wait when a byte of it is another.
+/// Keys of Fetch, JoinGroup and SyncGroup, which may block, especially with a corrupted byte.
 const WAITS: [i16; 3] = [1, 11, 14];
-/// Most places of a body at which it is broken.
+/// Maximum number of positions at which a body is corrupted.
 const PLACES: usize = 12;
 
-/// Numbers that are no lengths and no counts, or huge ones.
+/// Invalid or huge lengths and counts.
 const LENGTHS: [i32; 4] = [i32::MAX, i32::MIN, -1, 0x00ff_ffff];
 /// The longest varint there is.
 const HUGE: [u8; 5] = [0xff, 0xff, 0xff, 0xff, 0x0f];
 
-/// So many places of a body, evenly spread.
+/// Returns up to `POSITIONS_MAX` evenly spaced positions in a body.
 fn places(len: usize) -> impl Iterator<Item = usize> {
     let step = len.div_ceil(PLACES).max(1);
     (0..len).step_by(step)
 }
 
-/// What can be done to one request: the bytes of a connection each.
+/// Returns corrupted variants of a request, each to be sent on its own connection.
 fn broken(sound: &Sound) -> Vec<Vec<u8>> {
     let (body, frame) = (&sound.body, sound.frame());
     let mut all = Vec::new();
     for at in places(body.len()) {
-        // Cut, but for the length, which is right; and the frame itself cut.
+        // A truncated body with a matching frame length, then a truncated frame.
         all.push(sound.with(&body[..at]));
         all.push(frame[..at.min(frame.len() - 1)].to_vec());
         for length in LENGTHS {
@@ -51,7 +51,7 @@ fn broken(sound: &Sound) -> Vec<Vec<u8>> {
     }
     if sound.flexible && !body.is_empty() {
         let before = &body[..body.len() - 1];
-        // Tagged fields: more of them than there are bytes, one of huge size, one that says less than it is.
+        // Invalid tagged fields: a count that exceeds the bytes, a huge size, and a size that is too small.
         for tags in [&HUGE[..], &[&[1, 0][..], &HUGE].concat(), &[1, 0, 1, 0, 0], &[2, 0, 0, 0, 0]] {
             all.push(sound.with(&[before, tags].concat()));
         }
@@ -61,7 +61,7 @@ fn broken(sound: &Sound) -> Vec<Vec<u8>> {
     all
 }
 
-/// Sends each on a connection of its own, behind a request that shows which protocol it speaks; then it says no more, and is heard to its end.
+/// Sends each input on its own connection after an ApiVersions request that selects the protocol, then half-closes and reads to the end.
 fn throw(node: &Node, key: i16, all: &[Vec<u8>]) {
     for some in all.chunks(AT_ONCE) {
         let mut open: Vec<Raw> = some
@@ -84,7 +84,7 @@ fn throw(node: &Node, key: i16, all: &[Vec<u8>]) {
 }
 
 #[test]
-fn requests_that_are_broken_in_any_way_harm_nobody() {
+fn malformed_requests_do_not_affect_other_clients() {
     let node = Node::start();
     let mut honest = Honest::new(&node);
     crate::wire::Client::connect(&node.address()).create("t", 2);
@@ -104,12 +104,12 @@ fn requests_that_are_broken_in_any_way_harm_nobody() {
     node.check_memory();
 }
 
-/// The sound ones are answered: at once, byte by byte, and with garbage behind them, which then ends the connection.
+/// Valid requests get a response whether sent whole or byte by byte. Trailing garbage closes the connection.
 #[test]
-fn requests_that_are_sound_are_answered_however_they_come() {
+fn valid_requests_are_served_however_they_are_fragmented() {
     let node = Node::start();
     crate::wire::Client::connect(&node.address()).create("t", 2);
-    // The server hears them to the end for a second: all at the same time.
+    // The server drains a connection for a second before closing it, so wait for all of them at the end.
     let mut refused = Vec::new();
     for sound in advertised(&node) {
         let what = (sound.key, sound.version);

@@ -1,4 +1,4 @@
-//! Requests that are sound and ask for as much as fits into a frame: little on the wire, and much where it is decoded and answered.
+//! Valid requests with as many elements as fit in a frame: small on the wire, but expensive to decode and respond to.
 
 use super::{client::Raw, requests::frame};
 use crate::{
@@ -8,9 +8,9 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Bytes of a request: the longest that a server of the smallest budget takes, and a little less.
+/// Request size: slightly below the limit of a server with the smallest memory budget.
 const BYTES: usize = 3 << 20;
-/// Requests that come at the same time.
+/// Number of concurrent requests.
 const AT_ONCE: usize = 8;
 
 /// A compact count or length.
@@ -24,7 +24,7 @@ fn varint(mut n: usize) -> Vec<u8> {
     out
 }
 
-/// An array of as many of these as there is room for, at most `most`.
+/// Encodes an array of as many copies of `element` as fit in `BYTES`, up to `count_max`.
 fn array(flexible: bool, element: &[u8], most: usize) -> Vec<u8> {
     let count = (BYTES / element.len()).min(most);
     let head = if flexible { varint(count + 1) } else { (count as u32).to_be_bytes().to_vec() };
@@ -56,7 +56,7 @@ const fn legacy(what: &'static str, api: (i16, i16), before: &'static [u8], elem
     Many { flexible: false, ..many(what, api, before, element, behind) }
 }
 
-/// One byte of a name, and what goes with it.
+/// Test requests. Each element is a one-byte name with its required fields.
 const ALL: &[Many] = &[
     many("topics without partitions to produce to", (0, 9), &[0, 0xff, 0xff, 0, 0, 0, 9], &[2, b'n', 1, 0], &[0]),
     many("topics without partitions to fetch", (1, 12), &[0; 25], &[2, b'n', 1, 0], &[1, 1, 0]),
@@ -107,9 +107,9 @@ impl Many {
     }
 }
 
-/// As many as fit, as many as are allowed at the most, and somewhat fewer.
+/// Tests three element counts: as many as fit in a frame, just under the limit, and well under it.
 #[test]
-fn requests_of_many_elements_take_no_more_memory_than_there_is() {
+fn requests_with_many_elements_stay_within_the_memory_budget() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);
@@ -134,9 +134,9 @@ fn requests_of_many_elements_take_no_more_memory_than_there_is() {
     honest.check_all();
 }
 
-/// Many such requests on a connection that takes no answers: what waits to be answered is counted.
+/// Pipelined requests of a client that reads no responses count against the memory budget.
 #[test]
-fn requests_that_wait_to_be_answered_are_counted() {
+fn pending_requests_count_against_the_memory_budget() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize);
     let mut honest = Honest::new(&node);

@@ -1,7 +1,10 @@
-//! Clients of Kafka's protocol that are bad in their own ways.
+//! Abusive Kafka clients.
 //!
-//! [`requests`] what is sound · [`client`] a client that says what it is told to · and the ways: [`frames`] that are broken, requests of [`many`]
-//! elements, [`crowds`] that say next to nothing.
+//! - [`requests`]: valid requests
+//! - [`client`]: a raw client
+//! - [`frames`]: malformed requests
+//! - [`many`]: requests with many elements
+//! - [`stalled`]: connections that stall mid-request
 
 mod client;
 mod crowds;

@@ -1,4 +1,4 @@
-//! A sound request for each API in each version, as Kafka's own schemas have it.
+//! A valid request for each API and version, encoded from Kafka's own schemas.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
@@ -17,9 +17,9 @@ use kafka_protocol::{
 };
 use uuid::Uuid;
 
-/// One request.
+/// A valid encoded request.
 pub(crate) struct Sound {
-    /// Its API, and the version.
+    /// API key.
     pub(crate) key: i16,
     pub(crate) version: i16,
     /// Whether lengths are compact, and structures end with tagged fields.
@@ -27,10 +27,10 @@ pub(crate) struct Sound {
     pub(crate) body: Vec<u8>,
 }
 
-/// The number that all requests have.
+/// Correlation ID of all requests.
 pub(crate) const NUMBER: i32 = 4711;
 
-/// The frame of a request, its length as it is.
+/// Encodes a request frame with a correct length prefix.
 pub(crate) fn frame(key: i16, version: i16, flexible: bool, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; 4];
     frame.extend(key.to_be_bytes());
@@ -45,12 +45,12 @@ pub(crate) fn frame(key: i16, version: i16, flexible: bool, body: &[u8]) -> Vec<
 }
 
 impl Sound {
-    /// Its frame, with another body.
+    /// Encodes the request's frame with a different body.
     pub(crate) fn with(&self, body: &[u8]) -> Vec<u8> {
         frame(self.key, self.version, self.flexible, body)
     }
 
-    /// Its frame.
+    /// Encodes the request's frame.
     pub(crate) fn frame(&self) -> Vec<u8> {
         self.with(&self.body)
     }
@@ -64,12 +64,12 @@ fn topic(name: &str) -> TopicName {
     TopicName(text(name))
 }
 
-/// The group of a request: each has its own, so that nobody waits for the members of another.
+/// Returns a separate group ID per version, so that no request waits for another's members.
 fn group(version: i16) -> GroupId {
     GroupId(text(&format!("group-{version}")))
 }
 
-/// A request as `make` makes it for each version in the range.
+/// Encodes the request built by `make` for each version in the range.
 fn each<T: Request>((min, max): (i16, i16), make: impl Fn(i16) -> T) -> Vec<Sound> {
     let range = min.max(<T as Message>::VERSIONS.min)..=max.min(<T as Message>::VERSIONS.max);
     let one = |version| {
@@ -84,7 +84,7 @@ fn plain<T: Request + Default>(versions: (i16, i16)) -> Vec<Sound> {
     each(versions, |_| T::default())
 }
 
-/// Sound requests of an API in these versions.
+/// Returns valid requests of an API for a range of versions.
 pub(crate) fn of(key: i16, versions: (i16, i16)) -> Vec<Sound> {
     match key {
         0 => each(versions, produce),
@@ -94,7 +94,7 @@ pub(crate) fn of(key: i16, versions: (i16, i16)) -> Vec<Sound> {
         23 => each(versions, offset_for_leader_epoch),
         8..=14 => of_groups(key, versions),
         15 => each(versions, |version| DescribeGroupsRequest::default().with_groups(vec![group(version), group(0)])),
-        // What comes behind version 0 is no request.
+        // Skip version 0, which is followed by raw SASL tokens instead of requests.
         17 => each((1, versions.1), |_| SaslHandshakeRequest::default().with_mechanism(text("SCRAM-SHA-256"))),
         16 => each(versions, |version| {
             ListGroupsRequest::default().with_states_filter((0..i32::from(version >= 4)).map(|_| text("Stable")).collect())
@@ -111,7 +111,7 @@ pub(crate) fn of(key: i16, versions: (i16, i16)) -> Vec<Sound> {
     }
 }
 
-/// What a producer under the name `tx` asks, and what is asked about it.
+/// Returns requests of the transaction APIs for the transactional ID `tx`.
 fn of_transactions(key: i16, versions: (i16, i16)) -> Vec<Sound> {
     let id = || TransactionalId(text("tx"));
     match key {
@@ -228,7 +228,7 @@ fn of_administration(key: i16, versions: (i16, i16)) -> Vec<Sound> {
     }
 }
 
-/// What is asked of replicas, quotas, and groups of the newer sort.
+/// Returns requests for replicas, quotas, users and the new consumer group protocol.
 fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<Sound> {
     match key {
         35 => each(versions, |_| {
@@ -291,7 +291,7 @@ fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<Sound> {
     }
 }
 
-/// A topic's id that is none: nobody knows what ids there are before they have asked.
+/// A nonexistent topic ID. Real IDs are not known without a metadata request.
 const SOME_ID: Uuid = Uuid::from_u128(7);
 
 fn produce(version: i16) -> ProduceRequest {

@@ -1,4 +1,4 @@
-//! What a run of the fuzz target `kafka_front` begins with: the sound requests, as its steps.
+//! Seed corpus of the `kafka_front` fuzz target: the valid requests, encoded as its steps.
 
 use super::{client::advertised, requests::Sound};
 use crate::node::Node;
@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, env, fs, path::Path};
 
 /// A request on the first connection.
 const REQUEST: u8 = 0;
-/// Time passes there: so many times 50 ms.
+/// Step that advances time on that connection, in units of 50 ms.
 const PASS: [u8; 2] = [5 << 1, 2];
 
 fn step(sound: &Sound) -> Vec<u8> {
@@ -15,12 +15,12 @@ fn step(sound: &Sound) -> Vec<u8> {
     [&head[..], &len.to_le_bytes(), &sound.body, &PASS].concat()
 }
 
-/// One file for each API that the server advertises, with all of its versions, behind a request that makes the topic that they speak of.
+/// Expects one file per advertised API, with a request that creates the topic followed by all versions of the API.
 #[test]
-fn the_fuzz_target_of_the_front_begins_with_every_request() {
+fn frontend_fuzz_seeds_cover_every_request() {
     let node = Node::start();
     let mut files: BTreeMap<i16, Vec<u8>> = BTreeMap::new();
-    // Metadata of a topic that is not there makes it, in versions that cannot say otherwise.
+    // Old Metadata versions always auto-create a missing topic.
     let made = step(&Sound { key: 3, version: 1, flexible: false, body: vec![0, 0, 0, 1, 0, 1, b't'] });
     for sound in advertised(&node) {
         files.entry(sound.key).or_insert_with(|| made.clone()).extend(step(&sound));

@@ -1,7 +1,6 @@
-//! A whole group whose members die, fall silent, leave, come back and lose answers, while its coordinator moves to other nodes.
+//! Randomized test of a classic group with crashes, stalls, departures, restarts, lost responses and coordinator failovers.
 //!
-//! What is watched is what members believe. A member reads its part until it is told to join anew, or has had no answer for as long as its session lasts. No
-//! partition has two readers, and whoever keeps a position of a partition is the one that reads it.
+//! The checks use the members' view. A member consumes its assignment until it must rejoin or has had no response for a session timeout. No partition has two consumers, and only a partition's consumer commits its offset.
 
 use super::*;
 use crate::coordinator::tests::{Dice, times};
@@ -29,9 +28,9 @@ struct Client {
     does: Does,
     reads: BTreeSet<u32>,
     heard_ms: u64,
-    /// When it last did anything.
+    /// Time of the client's last action.
     acted_ms: u64,
-    /// Says and does nothing until then, but goes on reading.
+    /// Until this time the client sends nothing but keeps consuming.
     stuck_until_ms: u64,
 }
 
@@ -65,7 +64,7 @@ struct World {
     seat: Seat,
     clients: Vec<Client>,
     born: u64,
-    /// One in so many moments something goes wrong; 0 for never.
+    /// A fault is injected in one of this many steps; 0 for never.
     bad: u64,
     generations: BTreeSet<i32>,
 }
@@ -81,11 +80,11 @@ impl World {
         Client { name: format!("c{}", self.born), instance, heard_ms: self.seat.now_ms, ..Client::default() }
     }
 
-    /// Something that goes wrong.
+    /// Injects a random fault.
     fn misfortune(&mut self) {
         let n = self.dice.roll(self.clients.len() as u64) as usize;
         match self.dice.roll(6) {
-            // It dies; a member by name is there again at once.
+            // The client crashes. A static member restarts at once.
             0 => {
                 let instance = self.clients[n].instance.clone();
                 let mut next = self.born();
@@ -101,7 +100,7 @@ impl World {
                 client.forget();
                 let _ = self.seat.coordinator.leave_classic(self.seat.now_ms, "g", &who);
             }
-            // The coordinator moves; whoever waits for an answer gets none.
+            // The coordinator fails over; pending requests get no response.
             3 => {
                 self.seat.moves();
                 for client in &mut self.clients {
@@ -110,7 +109,7 @@ impl World {
                     }
                 }
             }
-            // An answer is lost.
+            // A response is lost.
             4 if !matches!(self.clients[n].does, Does::Reads) => self.clients[n].does = Does::Nothing,
             _ => {
                 let more = self.born();
@@ -130,12 +129,12 @@ impl World {
         let acted_ms = std::mem::replace(&mut client.acted_ms, now_ms);
         let heard_ms = if matches!(client.does, Does::Reads) { client.heard_ms } else { acted_ms };
         if now_ms >= heard_ms + SESSION_MS {
-            // It was silent for so long that others may read its part, whatever it is told now.
+            // The session may have expired and the partitions been reassigned, so ignore any response.
             client.does = Does::Nothing;
         }
         match std::mem::take(&mut client.does) {
             Does::Nothing => {
-                // What it reads it has given up before it joins.
+                // The client revokes its partitions before it joins.
                 client.reads.clear();
                 let join = client.joins();
                 match self.seat.join(&join) {
@@ -155,7 +154,7 @@ impl World {
                 Ok(Err(refused)) => client.refused(&refused),
                 Ok(Ok(synced)) => {
                     client.reads = synced.assignment.iter().map(|p| u32::from(*p)).collect();
-                    // The answer may have lain here for a while: its session began when that was given, which is after it looked last.
+                    // The session was extended when the response was sent, which may be as early as the previous poll.
                     client.heard_ms = acted_ms;
                     client.does = Does::Reads;
                 }
@@ -191,7 +190,7 @@ impl World {
         }
     }
 
-    /// A reader keeps a position, as it may have meant to do for long.
+    /// Commits an offset, possibly after a long delay.
     fn commit(&mut self, n: usize, speaker: Speaker) {
         let Some(partition) = self.clients[n].reads.first().copied() else { return };
         let position = Position { topic: "t".into(), partition, offset: self.seat.now_ms, metadata: String::new(), leader_epoch: None };
@@ -216,7 +215,7 @@ impl World {
         }
         let mut readers: BTreeMap<u32, usize> = BTreeMap::new();
         let now_ms = self.seat.now_ms;
-        // Who is stuck does not see that its session is over: it must not keep positions, but it reads.
+        // A stalled client with an expired session still consumes. It only must not commit.
         for (n, client) in self.clients.iter().enumerate().filter(|(_, c)| now_ms < c.heard_ms + SESSION_MS) {
             for partition in &client.reads {
                 assert_eq!(readers.insert(*partition, n), None, "partition {partition} has two readers");
@@ -234,7 +233,7 @@ fn world(seed: u64, bad: u64) -> World {
     world
 }
 
-/// Everybody is well in the end.
+/// Runs with faults, then without, and checks that the group converges.
 fn goes_on(seed: u64, bad: u64) -> Result<(), TestCaseError> {
     let mut world = world(seed, bad);
     for _ in 0..1_500 {
@@ -254,9 +253,9 @@ fn goes_on(seed: u64, bad: u64) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// An answer of the coordinator lay there for 300 ms before the member looked, which then was stuck for its session.
+/// Regression test: a member polled a response 300 ms late and then stalled for a session timeout.
 #[test]
-fn a_session_begins_when_its_answer_is_given() {
+fn session_starts_when_response_is_sent() {
     goes_on(6_949_434_247_155_640_660, 24).expect("nothing is read by two");
 }
 
@@ -264,7 +263,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_read_by_two_and_everything_by_somebody_in_the_end(seed in any::<u64>(), bad in 5_u64..60) {
+    fn ownership_is_exclusive_and_eventually_complete(seed in any::<u64>(), bad in 5_u64..60) {
         goes_on(seed, bad)?;
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::coordinator::tests::times;
 
-/// Members of a group that shares out, the leader first.
+/// Forms a stable group and returns its members, leader first.
 fn stable(seat: &mut Seat, clients: &[&str]) -> Vec<Joined> {
     stable_of(seat, clients.iter().map(|client| join(client)).collect())
 }
@@ -16,7 +16,7 @@ fn stable_of(seat: &mut Seat, joins: Vec<Join>) -> Vec<Joined> {
     joined
 }
 
-/// Everybody gets their own id for their part.
+/// Completes SyncGroup, with each member's id as its assignment.
 fn share_out(seat: &mut Seat, joined: &[Joined]) {
     let others: Vec<_> = joined[1..].iter().map(|one| later(seat.sync(&sync(one, &[])))).collect();
     let parts: Vec<String> = joined[0].members.iter().map(|m| m.member.clone()).collect();
@@ -44,7 +44,7 @@ fn at(topic: &str, partition: u32, offset: u64) -> Vec<Position> {
 }
 
 #[test]
-fn the_first_generation_waits_for_whoever_comes_soon_and_one_of_them_shares_out() {
+fn first_generation_waits_for_initial_delay() {
     let mut seat = Seat::new();
     let a = later(seat.join(&join("a")));
     seat.wait(FIRST_WAIT_MS - 1);
@@ -60,7 +60,7 @@ fn the_first_generation_waits_for_whoever_comes_soon_and_one_of_them_shares_out(
 }
 
 #[test]
-fn a_new_member_makes_a_new_generation_and_waits_until_all_others_have_joined_it() {
+fn new_member_triggers_rebalance_and_waits_for_all_to_rejoin() {
     let mut seat = Seat::new();
     let old = stable(&mut seat, &["a", "b"]);
     let c = later(seat.join(&join("c")));
@@ -73,22 +73,22 @@ fn a_new_member_makes_a_new_generation_and_waits_until_all_others_have_joined_it
     let all = [then(a), now(b), then(c)].map(|joined| joined.expect("joined"));
     assert!(all.iter().all(|one| one.generation == 2 && one.leader == old[0].member));
     share_out(&mut seat, &all);
-    // Who missed it is told so.
+    // A heartbeat with the old generation is rejected.
     let said = Refused::Generation { is: 2, said: 1 };
     assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &speaker(&old[0])), Err(said));
 }
 
 #[test]
-fn who_does_not_join_in_time_is_gone_and_positions_are_kept_for_the_newest_generation_only() {
+fn late_member_is_removed_and_only_current_generation_commits() {
     let mut seat = Seat::new();
     let old = stable(&mut seat, &["a", "b"]);
     let commit = seat.coordinator.commit_from_kafka(times(seat.now_ms), &speaker(&old[1]), at("t", 1, 5), None).expect("it is a member");
     seat.keep(commit.records);
     let c = later(seat.join(&join("c")));
-    // Before it joins the next one a member tells how far it has come.
+    // A member may commit before it rejoins.
     assert!(seat.coordinator.commit_from_kafka(times(seat.now_ms), &speaker(&old[0]), at("t", 0, 7), None).is_ok());
     let a = later(seat.join(&again(&old[0], "a")));
-    // Its session ends sooner than the time to join.
+    // The session of b expires before the rebalance timeout.
     for _ in 0..10 {
         seat.wait(1_000);
     }
@@ -111,7 +111,7 @@ fn who_does_not_join_in_time_is_gone_and_positions_are_kept_for_the_newest_gener
 }
 
 #[test]
-fn members_that_fall_silent_or_leave_are_gone_and_the_last_one_ends_the_group() {
+fn group_is_removed_after_members_expire_or_leave() {
     let mut seat = Seat::new();
     let old = stable(&mut seat, &["a", "b"]);
     for _ in 0..9 {
@@ -134,7 +134,7 @@ fn members_that_fall_silent_or_leave_are_gone_and_the_last_one_ends_the_group() 
 }
 
 #[test]
-fn what_is_written_of_a_group_goes_though_another_one_was_begun_under_its_name() {
+fn old_record_is_deleted_when_group_name_is_reused() {
     let mut seat = Seat::new();
     let one = stable(&mut seat, &["a"]).remove(0);
     let gone = [Leaver { member: one.member, instance: None }];
@@ -166,7 +166,7 @@ fn a_restarted_coordinator_does_not_wait_for_members_that_had_left() {
     assert_eq!((a.generation, a.members.len()), (2, 1));
     share_out(&mut seat, std::slice::from_ref(&a));
 
-    // The same when the last one leaves, without waiting for the clock.
+    // The departure of the last member is persisted too, without waiting for a tick.
     let gone = [Leaver { member: a.member, instance: None }];
     assert_eq!(seat.coordinator.leave_classic(seat.now_ms, "g", &gone), Ok(vec![Ok(())]));
     seat.write_changed();
@@ -174,9 +174,9 @@ fn a_restarted_coordinator_does_not_wait_for_members_that_had_left() {
     assert_eq!(seat.coordinator.described("g"), None);
 }
 
-/// Members that are left and never come back are waited for no longer than they may take.
+/// Remaining members that never rejoin delay the rebalance only until they time out.
 #[test]
-fn a_generation_that_was_to_be_made_is_made_by_the_next_coordinator() {
+fn pending_rebalance_completes_after_failover() {
     let mut seat = Seat::new();
     let old = stable(&mut seat, &["a", "b", "c"]);
     let gone = [Leaver { member: old[1].member.clone(), instance: None }];
@@ -191,7 +191,7 @@ fn a_generation_that_was_to_be_made_is_made_by_the_next_coordinator() {
 }
 
 #[test]
-fn members_are_told_their_ids_first_if_they_know_that_and_whoever_never_comes_is_not_waited_for_long() {
+fn member_id_is_issued_first_and_expires_if_unused() {
     let mut seat = Seat::new();
     let asked = Join { named_first: true, ..join("a") };
     let Err(Refused::NameGiven { member }) = now(seat.join(&asked)) else { panic!("it is told its id") };
@@ -206,7 +206,7 @@ fn members_are_told_their_ids_first_if_they_know_that_and_whoever_never_comes_is
 }
 
 #[test]
-fn a_member_that_is_there_again_under_its_name_takes_its_place_without_a_new_generation() {
+fn static_member_rejoins_without_rebalance() {
     let mut seat = Seat::new();
     let old = stable_of(&mut seat, vec![by_name("a", "one"), by_name("b", "two")]);
     let (leader, follower) = if old[0].member.starts_with('a') { ("one", "two") } else { ("two", "one") };
@@ -214,25 +214,25 @@ fn a_member_that_is_there_again_under_its_name_takes_its_place_without_a_new_gen
     assert_eq!((back.generation, &back.leader, back.skip_assignment), (1, &old[0].member, false));
     let part = now(seat.sync(&sync(&back, &[]))).expect("synced").assignment;
     assert_eq!(part, old[1].member, "it has the part of the one before");
-    // The one before is told that it is not the one.
+    // The previous member id is fenced.
     let before = Speaker { instance: Some(follower.into()), ..speaker(&old[1]) };
     assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &before), Err(Refused::Fenced { instance: follower.into() }));
-    // A leader need not share out again; if it would not know that, somebody else leads for all that it knows.
+    // A returning leader skips the assignment. Without KIP-814 support, the response names a different leader.
     let led = now(seat.join(&by_name("y", leader))).expect("it is back");
     assert_eq!((led.generation, &led.leader, led.skip_assignment, led.members.len()), (1, &led.member, true, 2));
     let led = now(seat.join(&Join { may_skip: false, ..by_name("z", leader) })).expect("it is back");
     assert_ne!(led.leader, led.member);
     assert!(led.members.is_empty());
-    // It is written, so that another node knows it, too.
+    // The new member id survives a failover.
     seat.moves();
     assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &Speaker { instance: Some(leader.into()), ..speaker(&led) }), Ok(()));
-    // It may be sent away by its name.
+    // A static member can be removed by its instance id.
     let leave = [Leaver { member: String::new(), instance: Some(leader.into()) }];
     assert_eq!(seat.coordinator.leave_classic(seat.now_ms, "g", &leave), Ok(vec![Ok(())]));
 }
 
 #[test]
-fn a_generation_outlives_its_coordinator() {
+fn generation_survives_failover() {
     let mut seat = Seat::new();
     let old = stable(&mut seat, &["a", "b"]);
     seat.moves();
@@ -241,7 +241,7 @@ fn a_generation_outlives_its_coordinator() {
         assert_eq!(now(seat.sync(&sync(one, &[]))).expect("synced").assignment, one.member);
     }
     assert!(seat.coordinator.commit_from_kafka(times(seat.now_ms), &speaker(&old[0]), at("t", 0, 1), None).is_ok());
-    // Nobody knows yet since when they are silent.
+    // Restored sessions start at the first tick.
     seat.wait(9_999);
     assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &speaker(&old[0])), Ok(()));
     seat.wait(9_999);
@@ -250,7 +250,7 @@ fn a_generation_outlives_its_coordinator() {
 }
 
 #[test]
-fn a_leader_that_never_shares_out_is_gone_in_time() {
+fn leader_that_never_syncs_is_removed() {
     let mut seat = Seat::new();
     let (a, b) = (later(seat.join(&join("a"))), later(seat.join(&join("b"))));
     seat.wait(FIRST_WAIT_MS);
@@ -267,7 +267,7 @@ fn a_leader_that_never_shares_out_is_gone_in_time() {
 }
 
 #[test]
-fn an_answer_that_was_lost_is_given_again() {
+fn retry_after_lost_response_gets_same_response() {
     let mut seat = Seat::new();
     let a = later(seat.join(&join("a")));
     seat.wait(FIRST_WAIT_MS);
@@ -278,7 +278,7 @@ fn an_answer_that_was_lost_is_given_again() {
 }
 
 #[test]
-fn ways_of_sharing_out_are_those_of_all_and_the_one_that_most_prefer_is_taken() {
+fn most_preferred_common_protocol_is_selected() {
     let mut seat = Seat::new();
     let can = |client: &str, names: &[&str]| Join { protocols: names.iter().map(|name| protocol(name, "m")).collect(), ..join(client) };
     let joins = vec![can("a", &["range", "sticky"]), can("b", &["sticky", "range"]), can("c", &["sticky", "other", "range"])];
@@ -291,7 +291,7 @@ fn ways_of_sharing_out_are_those_of_all_and_the_one_that_most_prefer_is_taken() 
 }
 
 #[test]
-fn what_is_out_of_bounds_is_refused() {
+fn requests_beyond_limits_are_rejected() {
     let mut seat = Seat::new();
     let refused = |seat: &mut Seat, join: Join| seat.join(&join).map(drop).expect_err("refused");
     assert_eq!(refused(&mut seat, Join { group: String::new(), ..join("a") }), Refused::GroupName);
@@ -302,13 +302,13 @@ fn what_is_out_of_bounds_is_refused() {
         later(seat.join(&join(&n.to_string())));
     }
     assert!(matches!(refused(&mut seat, join("one more")), Refused::Full { .. }));
-    // A group that never was leaves nothing behind that would have to be deleted.
+    // A rejected first join leaves no state and no record.
     let mut seat = Seat::new();
     assert!(matches!(now(seat.join(&Join { protocols: Vec::new(), ..join("a") })), Err(Refused::Inconsistent { .. })));
     assert_eq!(seat.coordinator.described("g"), None);
     seat.wait(1);
     assert!(seat.log.is_empty());
-    // What is shared out must fit into a record.
+    // The assignment must fit into a record.
     let mut seat = Seat::new();
     let a = later(seat.join(&join("a")));
     seat.wait(FIRST_WAIT_MS);

@@ -1,8 +1,11 @@
-//! A whole group whose members die, fall silent, leave, come back and lose answers, while topics grow and its coordinator moves to other nodes.
+//! Randomized test of a KIP-848 group with crashes, stalls, departures, restarts, lost responses, topic growth and coordinator failovers.
 //!
-//! What is watched is what members read, not what the coordinator thinks. A member is like those of Kafka's client in Java: one heartbeat is under way at a time, what
-//! it owns it says when it has come to a new assignment, whether or not it had to move for it (the local epoch there), it takes its time to get from one assignment
-//! to the next, and after an answer that was lost it says everything.
+//! The checks use what members consume, not the coordinator's state. Members behave like Kafka's Java client:
+//!
+//! - One heartbeat is in flight at a time.
+//! - Owned partitions are reported after every reconciliation, even if unchanged (the client's local epoch).
+//! - Reconciliation takes time.
+//! - A lost response is followed by a full heartbeat.
 
 use super::*;
 use crate::coordinator::tests::Dice;
@@ -18,19 +21,19 @@ struct Client {
     range: bool,
     epoch: i32,
     reads: BTreeSet<Slot>,
-    /// Where it is going.
+    /// The assignment being reconciled.
     to: Option<BTreeSet<Slot>>,
-    /// Assignments that it has come to, up to which of them it has told, and is about to tell in the heartbeat that is under way.
+    /// Number of reconciliations completed. The next two fields count those reported and those covered by the heartbeat in flight.
     came_to: u64,
     told: u64,
     tells: Option<u64>,
-    /// It lost an answer, or joins.
+    /// Whether the next heartbeat is a full one, after a lost response or when joining.
     says_all: bool,
-    /// An answer that it has not got yet, and when it will.
+    /// The response in flight, with its delivery time.
     answer: Option<(u64, Result<Beaten, Refused>)>,
-    /// When its newest heartbeat came that was answered well.
+    /// Time of the last accepted heartbeat.
     heard_ms: u64,
-    /// Since when it is told to give something up, and has not told that it did.
+    /// Start time of a revocation that is not acknowledged yet.
     behind_ms: Option<u64>,
     next_ms: u64,
     stuck_until_ms: u64,
@@ -55,7 +58,7 @@ impl Client {
         self.reads.clear();
     }
 
-    /// Who lost an answer goes nowhere before it has another one.
+    /// Drops the response in flight. Reconciliation pauses until the next response.
     fn lost(&mut self) {
         (self.says_all, self.to, self.answer) = (true, None, None);
     }
@@ -66,7 +69,7 @@ struct World {
     seat: Seat,
     clients: Vec<Client>,
     born: u64,
-    /// One in so many moments something goes wrong; 0 for never.
+    /// A fault is injected in one of this many steps; 0 for never.
     bad: u64,
     grown: u32,
     /// The newest epoch of the group, while it has members.
@@ -86,14 +89,14 @@ impl World {
         self.clients.push(Client { member, instance, range: self.range, says_all: true, ..Client::default() });
     }
 
-    /// Something that goes wrong.
+    /// Injects a random fault.
     fn misfortune(&mut self) {
         let n = self.dice.roll(self.clients.len() as u64) as usize;
         match self.dice.roll(7) {
-            // It dies.
+            // The client crashes.
             0 if self.clients.len() > 1 => drop(self.clients.remove(n)),
             1 => self.clients[n].stuck_until_ms = self.seat.now_ms + self.dice.roll(2 * SESSION_MS),
-            // It leaves; one with a name may come back.
+            // The client leaves. A static member may rejoin.
             2 if self.clients.len() > 1 => {
                 let mut gone = self.clients.remove(n);
                 let back = gone.instance.is_some() && self.dice.one_in(2);
@@ -107,7 +110,7 @@ impl World {
                     self.clients.push(gone);
                 }
             }
-            // The coordinator moves; answers under way are lost.
+            // The coordinator fails over; responses in flight are lost.
             3 => {
                 self.seat.moves();
                 self.clients.iter_mut().filter(|c| c.answer.is_some()).for_each(Client::lost);
@@ -183,7 +186,7 @@ impl World {
         let mut readers: BTreeMap<Slot, &str> = BTreeMap::new();
         let group = self.seat.coordinator.described_consumer("g");
         let members: BTreeSet<&str> = group.iter().flat_map(|g| &g.members).map(|m| m.member.as_str()).collect();
-        // Who is stuck does not see that it was removed; and nobody is long before its time.
+        // A stalled client does not notice its removal. No member may be removed long before its timeout.
         for client in &self.clients {
             if !members.contains(&*client.member) {
                 let lingers = client.behind_ms.is_some_and(|since_ms| now_ms >= since_ms + REBALANCE_MS);
@@ -202,7 +205,7 @@ impl World {
     }
 
     fn step(&mut self) {
-        // Looked at after each, so that a group that ends by one and begins again by the next is seen to have ended.
+        // Check after each action, to observe a group that one action removes and the next recreates.
         self.seat.wait(TICK_MS);
         self.watch();
         if self.is_bad() {
@@ -217,7 +220,7 @@ impl World {
         }
     }
 
-    /// Nothing goes wrong any more: everything is read by one, and evenly.
+    /// Runs without faults and checks that all partitions are consumed and balanced.
     fn settle(&mut self) {
         self.bad = 0;
         self.clients.iter_mut().for_each(|client| client.stuck_until_ms = 0);
@@ -245,7 +248,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_read_by_two_and_everything_by_somebody_in_the_end(seed in any::<u64>(), bad in 5_u64..60, range in any::<bool>()) {
+    fn ownership_is_exclusive_and_eventually_complete(seed in any::<u64>(), bad in 5_u64..60, range in any::<bool>()) {
         walk(seed, bad, range);
     }
 }
@@ -258,28 +261,28 @@ fn walk(seed: u64, bad: u64, range: bool) {
     world.settle();
 }
 
-/// All members are gone at once, and somebody joins in the same moment: another group begins, with epochs of its own.
+/// All members are removed and another joins in the same step, which creates a new group with fresh epochs.
 #[test]
-fn a_group_that_ended_begins_with_epochs_of_its_own() {
+fn recreated_group_restarts_its_epochs() {
     walk(9_816_994_930_298_548_254, 10, false);
 }
 
-/// A member is told to give up what it was given a moment ago and has not come to yet: it has nothing to move, and says so.
+/// A member must revoke a partition that it has not acquired yet. It has nothing to do but still acknowledges.
 #[test]
-fn what_was_given_and_taken_back_at_once_is_given_up() {
+fn partition_revoked_right_after_assignment_is_released() {
     walk(3_181_277_902_979_574_218, 56, true);
 }
 
-/// A member is stuck, says that it lives, and has not moved yet.
+/// A stalled member sends a heartbeat before it has revoked its partitions.
 #[test]
-fn who_does_not_move_for_as_long_as_it_may_is_removed() {
+fn member_that_misses_revocation_deadline_is_removed() {
     walk(16_176_874_295_180_605_426, 17, true);
     walk(8_563_808_629_506_164_012, 29, true);
 }
 
-/// One member more or less, again and again: whoever keeps a partition is never told to give it up, and no more of them move than must.
+/// Adds or removes one member at a time. Partitions that stay are never revoked, and the number of moves is minimal.
 #[test]
-fn what_does_not_move_is_never_given_up() {
+fn unmoved_partitions_are_never_revoked() {
     let mut world = world(7, 0, false);
     world.settle();
     for round in 0..20 {

@@ -1,11 +1,11 @@
 use super::*;
 use proptest::prelude::*;
 
-/// A member that does what it is told at once.
+/// A member that reconciles immediately.
 struct Client {
     beat: Beat,
     owned: BTreeSet<Slot>,
-    /// What it was ever told to give up.
+    /// All partitions that the member has revoked.
     gave_up: BTreeSet<Slot>,
 }
 
@@ -41,13 +41,13 @@ fn settle(seat: &mut Seat, clients: &mut [&mut Client]) {
 const T: &[(&str, u64, u32)] = &[("t", 7, 12)];
 
 #[test]
-fn a_group_grows_and_shrinks_and_whoever_need_not_move_is_not_disturbed() {
+fn membership_changes_move_only_necessary_partitions() {
     let mut seat = Seat::new(T);
     let mut a = Client::new(join("a", &["t"]));
     assert_eq!(a.says(&mut seat).epoch, 1);
     assert_eq!(a.owned, slots(7, 0..12));
     let mut b = Client::new(join("b", &["t"]));
-    // What the other has not given up yet is not free.
+    // Partitions are unavailable until their owner has revoked them.
     let beaten = b.says(&mut seat);
     assert_eq!((beaten.epoch, beaten.assigned, beaten.heartbeat_ms), (2, Some(BTreeSet::new()), HEARTBEAT_WAITING_MS));
     let told = a.says(&mut seat);
@@ -71,7 +71,7 @@ fn a_group_grows_and_shrinks_and_whoever_need_not_move_is_not_disturbed() {
 }
 
 #[test]
-fn members_go_on_with_their_epochs_when_another_node_looks_after_them() {
+fn members_keep_epochs_across_failover() {
     let mut seat = Seat::new(T);
     let (mut a, mut b) = (Client::new(join("a", &["t"])), Client::new(join("b", &["t"])));
     settle(&mut seat, &mut [&mut a, &mut b]);
@@ -83,7 +83,7 @@ fn members_go_on_with_their_epochs_when_another_node_looks_after_them() {
         seat.coordinator.commit_from_kafka(times(seat.now_ms), &speaker("a", before.epoch), at(0), None).map(|commit| commit.records.len()),
         Ok(1)
     );
-    // In the middle of a change, too.
+    // A failover during reconciliation preserves the state too.
     let mut c = Client::new(join("c", &["t"]));
     c.says(&mut seat);
     a.says(&mut seat);
@@ -108,7 +108,7 @@ fn at(partition: u32) -> Vec<Position> {
 }
 
 #[test]
-fn positions_are_kept_for_members_by_their_epochs_alone() {
+fn offset_commit_requires_current_member_epoch() {
     let mut seat = Seat::new(T);
     let mut a = Client::new(join("a", &["t"]));
     a.says(&mut seat);
@@ -130,7 +130,7 @@ fn positions_are_kept_for_members_by_their_epochs_alone() {
 }
 
 #[test]
-fn epochs_that_a_member_does_not_have_are_fenced() {
+fn wrong_member_epochs_are_fenced() {
     let mut seat = Seat::new(T);
     let (mut a, mut b) = (Client::new(join("a", &["t"])), Client::new(join("b", &["t"])));
     settle(&mut seat, &mut [&mut a, &mut b]);
@@ -142,7 +142,7 @@ fn epochs_that_a_member_does_not_have_are_fenced() {
     assert_eq!(says(&mut seat, epoch - 1, Some(slots(7, 0..12))), fenced(epoch - 1), "which is its own");
     let again = says(&mut seat, epoch - 1, Some(a.owned.clone())).expect("the answer was lost");
     assert_eq!((again.epoch, again.assigned), (epoch, Some(a.owned.clone())));
-    // Who joins again by its id is told everything again.
+    // A member that rejoins with its id receives its full assignment.
     let again = seat.beat(&join("a", &["t"])).expect("it is known");
     assert_eq!((again.epoch, again.assigned), (epoch, Some(a.owned.clone())));
     assert_eq!(seat.beat(&Beat { epoch: 1, ..join("x", &["t"]) }), Err(unknown("x")));
@@ -151,7 +151,7 @@ fn epochs_that_a_member_does_not_have_are_fenced() {
 }
 
 #[test]
-fn members_that_are_silent_or_do_not_give_up_are_removed() {
+fn members_are_removed_on_session_or_revocation_timeout() {
     let mut seat = Seat::new(T);
     let (mut a, mut b) = (Client::new(join("a", &["t"])), Client::new(join("b", &["t"])));
     a.says(&mut seat);
@@ -162,7 +162,7 @@ fn members_that_are_silent_or_do_not_give_up_are_removed() {
     b.says(&mut seat);
     assert_eq!(b.owned, slots(7, 0..12));
     b.says(&mut seat);
-    // Another one comes, and the first says that it lives and nothing else.
+    // Member c joins; b keeps sending heartbeats but never revokes.
     Client::new(join("c", &["t"])).says(&mut seat);
     let says = Beat { owned: None, ..b.beat.clone() };
     for _ in 0..30 {
@@ -171,7 +171,7 @@ fn members_that_are_silent_or_do_not_give_up_are_removed() {
         assert_eq!(seat.wait(999), Vec::<String>::new());
     }
     assert_eq!(seat.wait(31), ["b"]);
-    // A group that is read back gives its members their time.
+    // Restored members get a full session timeout.
     seat.moves();
     assert_eq!(seat.wait(SESSION_MS), Vec::<String>::new());
     assert_eq!(seat.wait(SESSION_MS), ["c"]);
@@ -181,7 +181,7 @@ fn members_that_are_silent_or_do_not_give_up_are_removed() {
 }
 
 #[test]
-fn members_by_name_come_back_to_what_they_had() {
+fn static_members_regain_their_assignment() {
     let by_name = |member: &str, name: &str| Beat { instance: Some(name.into()), ..join(member, &["t"]) };
     let mut seat = Seat::new(T);
     let (mut one, mut two) = (Client::new(by_name("a", "one")), Client::new(by_name("b", "two")));
@@ -199,7 +199,7 @@ fn members_by_name_come_back_to_what_they_had() {
     assert_eq!(seat.beat(&one.beat), Err(Refused::Fenced { instance: "one".into() }), "the one before is over");
     let leave = |name: &str| Beat { group: "g".into(), member: "x".into(), instance: Some(name.into()), epoch: LEAVE, ..Beat::default() };
     assert_eq!(seat.beat(&leave("one")), Err(Refused::Fenced { instance: "one".into() }), "another one may not leave for it");
-    // Operators send members away by name.
+    // Administrators remove members by instance id.
     let who =
         [Leaver { member: String::new(), instance: Some("one".into()) }, Leaver { member: String::new(), instance: Some("no".into()) }];
     let left = seat.coordinator.leave_classic(seat.now_ms, "g", &who).expect("it is there");
@@ -210,7 +210,7 @@ fn members_by_name_come_back_to_what_they_had() {
 }
 
 #[test]
-fn topics_come_and_go_and_are_other_ones_under_the_same_name() {
+fn assignment_follows_created_deleted_and_recreated_topics() {
     let mut seat = Seat::new(T);
     let mut a = Client::new(Beat { regex: Some("t.*".into()), names: None, ..join("a", &[]) });
     a.says(&mut seat);
@@ -231,7 +231,7 @@ fn topics_come_and_go_and_are_other_ones_under_the_same_name() {
 }
 
 #[test]
-fn ranges_give_the_same_numbers_of_all_topics_to_one_member() {
+fn range_assignor_copartitions_topics() {
     let mut seat = Seat::new(&[("t", 7, 5), ("u", 8, 5)]);
     let range = |member: &str| Beat { assignor: Some("range".into()), ..join(member, &["t", "u"]) };
     let (mut a, mut b) = (Client::new(range("a")), Client::new(range("b")));
@@ -242,7 +242,7 @@ fn ranges_give_the_same_numbers_of_all_topics_to_one_member() {
 }
 
 #[test]
-fn what_is_out_of_bounds_is_refused() {
+fn invalid_heartbeats_are_rejected() {
     let mut seat = Seat::new(T);
     let mut refused = |beat: Beat| seat.beat(&beat).expect_err("refused");
     assert_eq!(refused(Beat { group: String::new(), ..join("a", &["t"]) }), Refused::GroupName);
@@ -272,7 +272,7 @@ fn what_is_out_of_bounds_is_refused() {
 }
 
 #[test]
-fn a_group_is_of_one_sort() {
+fn group_types_cannot_be_mixed() {
     use millpond_wire::messages::GroupHeartbeat;
     let mut seat = Seat::new(T);
     seat.beat(&join("a", &["t"])).expect("joined");
@@ -288,20 +288,20 @@ fn a_group_is_of_one_sort() {
 
 proptest! {
     #[test]
-    fn partitions_come_back_from_their_runs(all in proptest::collection::btree_set((1_u64..6, 0_u32..40), 0..60)) {
+    fn partition_runs_round_trip(all in proptest::collection::btree_set((1_u64..6, 0_u32..40), 0..60)) {
         let all: BTreeSet<Slot> = all.into_iter().map(|(topic_id, partition)| Slot { topic_id, partition }).collect();
         prop_assert_eq!(stored::slots(&stored::runs(all.iter())), Some(all));
     }
 
     #[test]
-    fn runs_from_a_disk_are_checked(runs in proptest::collection::vec(any::<u64>(), 0..12)) {
+    fn arbitrary_runs_do_not_panic(runs in proptest::collection::vec(any::<u64>(), 0..12)) {
         let _ = stored::slots(&runs);
     }
 }
 
-/// Whoever gives up one thing after the other has as long for each.
+/// Each consecutive revocation gets the full timeout.
 #[test]
-fn the_time_to_give_up_begins_anew_with_what_is_to_be_given_up() {
+fn revocation_deadline_resets_for_each_revocation() {
     let id: Arc<str> = "m".into();
     let mut owners: member::Owners = slots(7, 0..3).into_iter().map(|slot| (slot, Arc::clone(&id))).collect();
     let mut member = member::Member { assigned: slots(7, 0..3), target: slots(7, 0..2), ..member::Member::default() };

@@ -9,7 +9,7 @@ use kafka_protocol::{
 const NOT_FOUND: Option<i16> = Some(codes::FETCH_SESSION_ID_NOT_FOUND);
 const WRONG_EPOCH: Option<i16> = Some(codes::INVALID_FETCH_SESSION_EPOCH);
 
-/// A request of the session with this id and epoch: partitions, with where to read from, and those that are forgotten.
+/// Builds a request for a session id and epoch, with fetch offsets and forgotten partitions.
 fn asks(id: i32, epoch: i32, wanted: &[(&str, i32, i64)], forgotten: &[(&str, i32)]) -> FetchRequest {
     let name = |name: &str| TopicName(StrBytes::from_string(name.into()));
     let topic = |(topic, partition, offset): &(&str, i32, i64)| {
@@ -25,7 +25,7 @@ fn asks(id: i32, epoch: i32, wanted: &[(&str, i32, i64)], forgotten: &[(&str, i3
     FetchRequest::read(body.freeze(), 12).expect("it is sound")
 }
 
-/// What was read of a partition: how many bytes, and where it ends.
+/// Builds a partition result with `bytes` bytes of records and high watermark `end`.
 fn read(bytes: usize, end: i64) -> FetchedPartition {
     FetchedPartition {
         partition_index: 0,
@@ -41,7 +41,7 @@ fn read(bytes: usize, end: i64) -> FetchedPartition {
     }
 }
 
-/// Goes through a plan: what is in the session then, or the code.
+/// Applies a request and returns the session's partitions, or the error code.
 fn go(kept: &mut Option<Session>, pool: &Pool, asked: &FetchRequest) -> Result<Vec<(String, i32, i64)>, i16> {
     Ok(match plan(kept, pool, 7, asked)? {
         Plan::Without => Vec::new(),
@@ -65,7 +65,7 @@ fn at(topic: &str, partition: i32, offset: i64) -> (String, i32, i64) {
 }
 
 #[test]
-fn a_session_goes_on_by_its_epochs_and_says_what_has_changed() {
+fn session_checks_epochs_and_applies_changes() {
     let (pool, mut kept) = (Pool::new(1 << 20), None);
     assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])).err(), NOT_FOUND, "there is none");
     assert_eq!(go(&mut kept, &pool, &asks(0, -1, &[("a", 0, 5)], &[])), Ok(vec![]), "without one");
@@ -90,7 +90,7 @@ fn a_session_goes_on_by_its_epochs_and_says_what_has_changed() {
 }
 
 #[test]
-fn what_has_not_changed_is_not_told_and_what_was_read_is_read_last() {
+fn unchanged_partitions_are_omitted_and_read_ones_move_last() {
     let (pool, mut kept) = (Pool::new(1 << 20), None);
     go(&mut kept, &pool, &asks(0, 0, &[("t", 0, 0), ("t", 1, 0), ("u", 0, 0)], &[])).expect("begun");
     let session = kept.as_mut().expect("it is kept");
@@ -111,7 +111,7 @@ fn what_has_not_changed_is_not_told_and_what_was_read_is_read_last() {
 }
 
 #[test]
-fn where_there_is_no_room_there_is_no_session() {
+fn no_session_without_memory() {
     let (pool, mut kept) = (Pool::new(4 * 1024), None);
     let many: Vec<(&str, i32, i64)> = (0..100).map(|n| ("t", n, 0)).collect();
     assert_eq!(go(&mut kept, &pool, &asks(0, 0, &many, &[])), Ok(vec![]), "it says all each time");

@@ -7,7 +7,7 @@ const VERSIONS: std::ops::RangeInclusive<i16> = API_VERSIONS.min..=API_VERSIONS.
 
 proptest! {
     #[test]
-    fn requests_of_theirs_are_read(version in VERSIONS, name in text(), number in text()) {
+    fn decodes_reference_requests(version in VERSIONS, name in text(), number in text()) {
         let mut request = messages::ApiVersionsRequest::default();
         if version >= 3 {
             request = request.with_client_software_name(name).with_client_software_version(number);
@@ -23,7 +23,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_are_read_by_them(
+    fn reference_decoder_reads_responses(
         version in VERSIONS, error_code: i16, throttle_time_ms: i32, count in 0..=versions::ALL.len(),
         features in proptest::collection::vec((".{0,20}", 0..3_i16, any::<i16>()), 0..4), epoch in -1..3_i64,
     ) {
@@ -52,7 +52,7 @@ proptest! {
 }
 
 #[test]
-fn an_answer_of_version_3_has_no_tagged_fields_with_default_values() {
+fn version_3_response_omits_default_tagged_fields() {
     let answer = ApiVersionsResponse::new(&[versions::PRODUCE, versions::API_VERSIONS]);
     let golden = [
         &[0, 0, 0, 26][..], // the frame's length
@@ -66,7 +66,7 @@ fn an_answer_of_version_3_has_no_tagged_fields_with_default_values() {
     ];
     assert_eq!(answer.frame(3, 5).concat(), golden.concat());
     assert_eq!(answer.frame(4, 5).concat(), golden.concat());
-    // A feature that version 3 does not tell leaves no tagged field either.
+    // A feature that version 3 omits produces no tagged field either.
     let quiet = ApiVersionsResponse { supported_features: &[Feature { name: "kraft.version", min: 0, max: 1 }], ..answer };
     assert_eq!(quiet.frame(3, 5).concat(), golden.concat());
 }
@@ -81,7 +81,7 @@ fn features_are_tagged_fields() {
 }
 
 #[test]
-fn whoever_asks_in_a_version_of_the_future_is_told_the_range() {
+fn unsupported_version_returns_supported_range() {
     let refused = ApiVersionsRequest::read(Bytes::new(), 5);
     assert_eq!(refused, Err(WireError::Version { name: "ApiVersions", version: 5, min: 0, max: 4 }));
     let golden = [&[0, 0, 0, 16][..], &[0, 0, 0, 9], &[0, 35], &[0, 0, 0, 1], &[0, 18, 0, 0, 0, 4]];

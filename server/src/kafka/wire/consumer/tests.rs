@@ -16,7 +16,7 @@ fn name(name: &'static str) -> TopicName {
 }
 
 #[test]
-fn what_the_crate_writes_is_read_in_every_version() {
+fn decodes_reference_encoding_in_every_version() {
     let part = |topic, partitions| TopicPartition::default().with_topic(name(topic)).with_partitions(partitions);
     let written = ConsumerProtocolAssignment::default()
         .with_assigned_partitions(vec![part("a", vec![0, 2]), part("b", vec![])])
@@ -35,7 +35,7 @@ fn what_the_crate_writes_is_read_in_every_version() {
 }
 
 #[test]
-fn bytes_that_are_cut_or_promise_too_much_are_refused() {
+fn truncated_input_and_oversized_counts_are_rejected() {
     let part = TopicPartition::default().with_topic(name("topic")).with_partitions(vec![1]);
     let whole = encoded(0, &ConsumerProtocolAssignment::default().with_assigned_partitions(vec![part]).with_user_data(None));
     let body = whole.len() - size_of::<i32>();

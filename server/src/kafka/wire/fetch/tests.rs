@@ -29,7 +29,7 @@ fn forgotten() -> impl Strategy<Value = Forgotten> {
     vec((text(), vec(any::<i32>(), 0..4)), 0..3)
 }
 
-/// A request of theirs with these numbers: replica, wait, least bytes, most bytes, session, its epoch.
+/// Builds a `kafka-protocol` request from replica id, max wait, min bytes, max bytes, session id and session epoch.
 fn request(
     version: i16,
     [replica, wait, least, most, session, epoch]: [i32; 6],
@@ -69,7 +69,7 @@ fn request(
         .with_forgotten_topics_data(forgotten.collect())
 }
 
-/// Topics as a version has them.
+/// Keys topics by name or id, as `version` requires.
 fn keyed<T: Clone>(version: i16, topics: &[(StrBytes, T)]) -> Vec<(TopicKey, T)> {
     topics.iter().map(|(name, of)| (key(name, version >= IDS_SINCE), of.clone())).collect()
 }
@@ -82,7 +82,7 @@ fn forgotten_of(request: &FetchRequest) -> Vec<(TopicKey, Vec<i32>)> {
     request.forgotten.iter().map(|topic| (topic.topic, topic.partitions.iter().collect())).collect()
 }
 
-/// What of a partition a version can say.
+/// Resets the fields that `version` does not carry.
 fn said(version: i16, p: &FetchPartition) -> FetchPartition {
     FetchPartition {
         current_leader_epoch: if version >= 9 { p.current_leader_epoch } else { -1 },
@@ -127,7 +127,7 @@ fn answer() -> impl Strategy<Value = FetchResponse> {
     )
 }
 
-/// The same, with topics as a version has them.
+/// Keys the response's topics by name or id, as `version` requires.
 fn in_version(mut answer: FetchResponse, version: i16) -> FetchResponse {
     for topic in &mut answer.topics {
         if let TopicKey::Name(name) = &topic.topic {
@@ -137,7 +137,7 @@ fn in_version(mut answer: FetchResponse, version: i16) -> FetchResponse {
     answer
 }
 
-/// What of a partition a version can tell, as they have it.
+/// Returns the partition as `kafka-protocol` should decode it in `version`.
 fn partition_expected(p: &FetchedPartition, version: i16) -> fetch_response::PartitionData {
     let aborted = |aborted: &AbortedTransaction| {
         let of = fetch_response::AbortedTransaction::default();
@@ -182,7 +182,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn requests_of_theirs_are_read(
+    fn decodes_reference_requests(
         version in VERSIONS, numbers: [i32; 6], topics in topics(), forgotten in forgotten(), rack in text(), cluster in option::of(text()),
     ) {
         let mut wire = request(version, numbers, &topics, &forgotten);
@@ -202,7 +202,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_are_read_by_them(version in VERSIONS, answer in answer()) {
+    fn reference_decoder_reads_responses(version in VERSIONS, answer in answer()) {
         let answer = in_version(answer, version);
         let read: messages::FetchResponse = as_they_read(&answer, version);
         prop_assert_eq!(&read, &expected(&answer, version));
@@ -210,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn records_are_passed_on_as_they_are(version in VERSIONS, answer in answer()) {
+    fn large_records_are_not_copied(version in VERSIONS, answer in answer()) {
         let answer = in_version(answer, version);
         let pieces = answer.frame(version, 1);
         let large = answer.topics.iter().flat_map(|t| &t.partitions).flat_map(|p| &p.records).filter(|r| r.len() >= 1024);
@@ -221,7 +221,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_nearly_a_request_is_refused_or_read() {
+fn mutated_requests_are_rejected_or_decoded() {
     let one = FetchPartition {
         partition: 1,
         current_leader_epoch: 2,

@@ -32,7 +32,7 @@ proptest! {
 }
 
 #[test]
-fn lengths_that_cannot_be_are_refused() {
+fn invalid_lengths_are_rejected() {
     for n in [0, -1, -2, i32::MIN] {
         assert_eq!(length(n.to_be_bytes(), MAX), Err(WireError::FrameLength(n)));
     }
@@ -49,7 +49,7 @@ fn lengths_that_cannot_be_are_refused() {
 }
 
 #[test]
-fn a_claim_of_megabytes_takes_no_memory() {
+fn large_declared_length_is_not_preallocated() {
     let mut buf = BytesMut::from(&(FRAME_BYTES_MAX as i32).to_be_bytes()[..]);
     assert_eq!(take(&mut buf, FRAME_BYTES_MAX), Ok(None));
     assert!(buf.capacity() < 4 << 20, "{} bytes reserved", buf.capacity());

@@ -12,15 +12,15 @@ use kafka_protocol::{
 };
 use proptest::prelude::*;
 
-/// A request as kafka-protocol has it.
+/// A request type of `kafka-protocol`.
 #[derive(Clone, Copy)]
 struct Case {
     key: i16,
     versions: (i16, i16),
     header: fn(i16) -> i16,
-    /// The default request, if a version can say it.
+    /// Encodes the default request, if the version can represent it.
     default: fn(i16) -> Option<Bytes>,
-    /// Checks and decodes a body, and encodes what came out.
+    /// Validates, decodes and re-encodes a body.
     again: fn(i16, Bytes) -> Result<Bytes, WireError>,
 }
 
@@ -64,7 +64,7 @@ fn all() -> impl Iterator<Item = (Case, &'static Schema, i16)> {
     })
 }
 
-/// Fills bodies by their schema: the opposite of the walk.
+/// Generates request bodies from their schema.
 struct Filler {
     version: i16,
     seed: u64,
@@ -72,12 +72,12 @@ struct Filler {
     elements: usize,
 }
 
-/// How much a body has.
+/// Amount of content in a generated body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fill {
-    /// As little as can be: nothing in arrays, nothing in strings, null where it may be.
+    /// Empty arrays and strings, and null wherever allowed.
     Least,
-    /// Something or other.
+    /// Random content.
     Some,
     /// Elements in every array, all tagged fields, and nothing is null.
     Full,
@@ -100,7 +100,7 @@ impl Filler {
         w.len()
     }
 
-    /// Less than `n`.
+    /// Returns a random length below `n`, or 0 for a minimal body.
     fn some(&mut self, n: u64) -> usize {
         if self.fill == Fill::Least { 0 } else { self.below(n) as usize }
     }
@@ -119,7 +119,7 @@ impl Filler {
         known.sort_by_key(|(tag, _)| *tag);
         w.tags(|tags| {
             for (tag, field) in known {
-                // The first body says all; null is the default of those that may be null.
+                // Only the full body sets known tagged fields. They are non-null, because null is the default.
                 if self.fill == Fill::Full {
                     self.elements += 1;
                     tags.put(tag, true, false, |w, _| self.value(w, &field.kind, false));
@@ -175,7 +175,7 @@ impl Filler {
 }
 
 #[test]
-fn schemas_have_the_numbers_that_the_decoders_have() {
+fn schema_versions_match_generated_decoders() {
     assert!(SCHEMAS.is_sorted_by_key(|schema| schema.key));
     assert_eq!(SCHEMAS.len(), cases().len());
     for (case, schema, version) in all() {
@@ -184,14 +184,14 @@ fn schemas_have_the_numbers_that_the_decoders_have() {
     }
     for api in versions::ALL {
         let (schema, _) = Schema::of(api.key, api.max).expect("a schema for each row");
-        // The bytes that follow the first version of this one have no header, so it is not spoken.
+        // SaslHandshake version 0 is unsupported, because it is followed by bytes without a header.
         let min = if *api == versions::SASL_HANDSHAKE { 1 } else { schema.min };
         assert_eq!((schema.name, min, schema.flexible), (api.name, api.min, api.flexible));
     }
 }
 
 #[test]
-fn elements_take_bytes_and_structures_do_not_lie_deep() {
+fn minimum_element_sizes_are_exact_and_nesting_is_bounded() {
     fn depth(kind: &Kind, version: i16, flexible: bool) -> usize {
         match kind {
             Kind::Fixed(_) | Kind::Text | Kind::Bytes => 0,
@@ -199,7 +199,7 @@ fn elements_take_bytes_and_structures_do_not_lie_deep() {
                 1 + fields.iter().filter(|f| f.is_in(version)).map(|f| depth(&f.kind, version, flexible)).max().unwrap_or(0)
             }
             Kind::Array(of) => {
-                // Were it less, counts that cannot be would pass; were it more, sound ones would not.
+                // A lower bound would accept impossible counts, and a higher one would reject valid counts.
                 assert_eq!(of.least_bytes(version, flexible), Filler::least(of, version, flexible));
                 assert!(of.least_bytes(version, flexible) > 0);
                 1 + depth(of, version, flexible)
@@ -213,7 +213,7 @@ fn elements_take_bytes_and_structures_do_not_lie_deep() {
 }
 
 #[test]
-fn elements_that_are_read_by_hand_take_as_many_bytes() {
+fn handwritten_minimum_sizes_match_schema() {
     fn array_of(fields: &'static [Field], name: &str) -> &'static Kind {
         match fields.iter().find(|field| field.name == name).map(|field| &field.kind) {
             Some(Kind::Array(of)) => of,
@@ -244,7 +244,7 @@ fn elements_that_are_read_by_hand_take_as_many_bytes() {
 }
 
 #[test]
-fn default_requests_pass_to_their_last_byte() {
+fn default_requests_pass_and_truncations_fail() {
     let mut mute = Vec::new();
     for (case, schema, version) in all() {
         let Some(body) = (case.default)(version) else {
@@ -261,7 +261,7 @@ fn default_requests_pass_to_their_last_byte() {
 }
 
 #[test]
-fn filled_requests_pass_to_their_last_byte_and_come_back() {
+fn generated_requests_pass_and_round_trip() {
     for (case, schema, version) in all() {
         for seed in 0..40 {
             let (body, elements) = Filler::body(schema, version, seed);
@@ -276,7 +276,7 @@ fn filled_requests_pass_to_their_last_byte_and_come_back() {
     }
 }
 
-/// What we decode by hand, in the versions that we do.
+/// Runs the handwritten decoder, if there is one for this API and version.
 fn by_hand(key: i16, version: i16, body: Bytes) -> Option<Result<(), WireError>> {
     versions::api(key).ok().filter(|api| api.check(version).is_ok())?;
     match key {
@@ -288,10 +288,9 @@ fn by_hand(key: i16, version: i16, body: Bytes) -> Option<Result<(), WireError>>
     }
 }
 
-/// What passes is decoded, except for what a decoder alone refuses: so both walk the same way, and the decoder meets no count that was not
-/// checked.
+/// A body that passes validation decodes, apart from checks that only the decoder makes. So both parse alike, and the decoder never sees an unchecked count.
 #[test]
-fn what_is_nearly_a_request_is_refused_before_it_is_decoded() {
+fn mutated_requests_are_rejected_before_decoding() {
     for (case, schema, version) in all() {
         let (body, _) = Filler::body(schema, version, 0);
         nearly(&body, |body| {
@@ -328,7 +327,7 @@ proptest! {
 }
 
 #[test]
-fn four_bytes_do_not_end_the_process() {
+fn huge_array_count_is_rejected() {
     let mut huge = Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff]);
     let refused = decode_guarded::<messages::MetadataRequest>(3, 4, &mut huge).expect_err("the topics are not there");
     assert!(matches!(refused, WireError::Count { what: "Topics", count: 0x7fff_ffff, .. }), "{refused}");
@@ -342,7 +341,7 @@ fn elements_are_bounded_in_all_arrays_together() {
     };
     assert_eq!(check(42, 2, &groups(ELEMENTS_MAX)), Ok(ELEMENTS_MAX));
     assert_eq!(check(42, 2, &groups(ELEMENTS_MAX + 1)), Err(WireError::Elements { what: "GroupsNames", limit: ELEMENTS_MAX }));
-    // Tagged fields that nobody knows are kept by the decoder, and counted.
+    // The decoder stores unknown tagged fields, so they count too.
     let mut w = Writer::new(true);
     w.uvarint(1);
     w.uvarint(ELEMENTS_MAX as u32 + 1);
@@ -355,7 +354,7 @@ fn elements_are_bounded_in_all_arrays_together() {
 }
 
 #[test]
-fn nulls_are_where_they_may_be() {
+fn only_nullable_fields_may_be_null() {
     // DescribeTopicPartitions: no topics, a limit, then whether there is a cursor.
     let cursor = |presence: u8| check(75, 0, &Bytes::from(vec![1, 0, 0, 0, 9, presence, 0]));
     assert_eq!(cursor(0xff), Ok(0));
@@ -366,8 +365,8 @@ fn nulls_are_where_they_may_be() {
 }
 
 #[test]
-fn a_known_tagged_field_is_as_long_as_it_says() {
-    // Fetch 12 of nothing, with a cluster id of one letter that says it takes three bytes.
+fn known_tagged_field_must_match_declared_size() {
+    // An empty Fetch version 12, whose one-letter cluster id declares a size of three bytes.
     let head = Filler::body(Schema::of(1, 12).expect("a schema").0, 12, 3).0;
     assert!(check(1, 12, &head).is_ok());
     let mut body = vec![0; 4 * 6 + 1];
@@ -380,7 +379,7 @@ fn a_known_tagged_field_is_as_long_as_it_says() {
 }
 
 #[test]
-fn what_is_not_known_is_said() {
+fn unknown_api_and_version_are_reported() {
     assert_eq!(check(9999, 0, &Bytes::new()), Err(WireError::Api { key: 9999 }));
     let version = WireError::Version { name: "Heartbeat", version: 5, min: 0, max: 4 };
     assert_eq!(check(12, 5, &Bytes::new()), Err(version));
@@ -388,7 +387,7 @@ fn what_is_not_known_is_said() {
 }
 
 #[test]
-fn answers_that_they_encode_are_framed() {
+fn generated_responses_are_framed() {
     let beat = messages::HeartbeatResponse::default().with_error_code(27);
     for version in versions::HEARTBEAT.min..=versions::HEARTBEAT.max {
         let pieces = answer(&versions::HEARTBEAT, version, 9, &beat).expect("a version of it");
@@ -400,7 +399,7 @@ fn answers_that_they_encode_are_framed() {
     assert!(matches!(answer(&versions::HEARTBEAT, 5, 9, &beat), Err(WireError::Encode { name: "Heartbeat", version: 5, .. })));
 }
 
-/// What [`ELEMENTS_MAX`] is reckoned with.
+/// Checks the element size that [`ELEMENTS_MAX`] assumes.
 #[test]
 fn decoded_elements_are_small() {
     macro_rules! at_most {

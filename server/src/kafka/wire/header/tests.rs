@@ -19,7 +19,7 @@ fn theirs(header_version: i16, key: i16, version: i16, correlation_id: i32, clie
 
 proptest! {
     #[test]
-    fn requests_of_every_version_are_found(
+    fn request_headers_of_every_version_decode(
         n in 0..versions::ALL.len(), step: u16, correlation: i32,
         client in proptest::option::of(".{0,40}"), body in proptest::collection::vec(any::<u8>(), 0..20),
     ) {
@@ -38,7 +38,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_are_headed_as_theirs(n in 0..versions::ALL.len(), step: u16, correlation: i32) {
+    fn reference_decoder_reads_response_headers(n in 0..versions::ALL.len(), step: u16, correlation: i32) {
         let api = &versions::ALL[n];
         let version = api.min + (step % (api.max - api.min + 1) as u16) as i16;
         let frame = response(api, version, correlation).finish_frame().concat();
@@ -56,7 +56,7 @@ proptest! {
 }
 
 #[test]
-fn the_first_header_has_no_client_id() {
+fn header_version_0_has_no_client_id() {
     let (header, body) = RequestHeader::read(Bytes::from_static(&[0, 7, 0, 0, 0, 0, 0, 9, 42]), 0).expect("sound");
     assert_eq!(header, RequestHeader { key: 7, version: 0, correlation_id: 9, client_id: None });
     assert_eq!(body, [42][..]);
@@ -70,7 +70,7 @@ fn tagged_fields_of_headers_are_skipped() {
 }
 
 #[test]
-fn an_api_versions_request_of_the_future_is_read_and_an_unknown_api_is_not() {
+fn newer_api_versions_header_decodes_and_unknown_api_fails() {
     let request = Request::read(theirs(2, 18, 99, 7, Some("new"))).expect("its header has the form of version 2");
     assert_eq!(request.api.check(99), Err(WireError::Version { name: "ApiVersions", version: 99, min: 0, max: 4 }));
     assert_eq!(request.header.correlation_id, 7);

@@ -51,7 +51,7 @@ fn answer() -> impl Strategy<Value = MetadataResponse> {
     )
 }
 
-/// What of an answer a version can tell, as they have it.
+/// Returns the response as `kafka-protocol` should decode it in `version`.
 fn expected(answer: &MetadataResponse, version: i16) -> messages::MetadataResponse {
     let nodes = |ids: &[i32]| ids.iter().map(|id| BrokerId(*id)).collect();
     let brokers = answer.brokers.iter().map(|b| {
@@ -93,15 +93,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn answers_are_read_by_them(version in VERSIONS, answer in answer()) {
+    fn reference_decoder_reads_responses(version in VERSIONS, answer in answer()) {
         let read: messages::MetadataResponse = as_they_read(&answer, version);
         prop_assert_eq!(&read, &expected(&answer, version));
-        // And byte for byte what they write.
+        // The bytes also match the encoding of `kafka-protocol`.
         prop_assert_eq!(ours(&answer, version), theirs(&read, version));
     }
 
     #[test]
-    fn requests_of_theirs_are_read(
+    fn decodes_reference_requests(
         version in VERSIONS, create: bool, cluster: bool, topic: bool,
         topics in option::of(vec((any::<[u8; 16]>(), option::of(text())), 0..4)),
     ) {
@@ -134,21 +134,21 @@ proptest! {
     }
 }
 
-/// Walks over all topics: no element is made of less than it takes on the wire.
+/// Iterates over all topics, checking that every declared element decodes.
 fn walked(request: MetadataRequest) -> Result<(), WireError> {
     request.topics.iter().for_each(|topics| assert_eq!(topics.iter().count(), topics.len()));
     Ok(())
 }
 
 #[test]
-fn four_bytes_do_not_take_gigabytes() {
+fn huge_topic_count_is_rejected() {
     let huge = Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff]);
     let refused = MetadataRequest::read(huge, 4).expect_err("the topics are not there");
     assert_eq!(refused, WireError::Count { what: "Topics", at: 4, count: i32::MAX as usize, least: 2, left: 0 });
 }
 
 #[test]
-fn all_topics_are_not_no_topics() {
+fn all_topics_differs_from_no_topics() {
     let topics = |bytes: &'static [u8], version| {
         MetadataRequest::read(Bytes::from_static(bytes), version).expect("sound").topics.map(|topics| topics.len())
     };

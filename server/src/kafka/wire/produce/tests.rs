@@ -64,7 +64,7 @@ fn answer() -> impl Strategy<Value = ProduceResponse> {
     answer.prop_map(|(topics, throttle_time_ms, node_endpoints)| ProduceResponse { topics, throttle_time_ms, node_endpoints })
 }
 
-/// The same, with topics as a version has them.
+/// Keys the response's topics by name or id, as `version` requires.
 fn in_version(mut answer: ProduceResponse, version: i16) -> ProduceResponse {
     for topic in &mut answer.topics {
         if let TopicKey::Name(name) = &topic.topic {
@@ -74,7 +74,7 @@ fn in_version(mut answer: ProduceResponse, version: i16) -> ProduceResponse {
     answer
 }
 
-/// What of an answer a version can tell, as they have it.
+/// Returns the response as `kafka-protocol` should decode it in `version`.
 fn expected(answer: &ProduceResponse, version: i16) -> messages::ProduceResponse {
     let errors = |p: &ProducePartitionResponse| {
         let one = |e: &RecordError| {
@@ -114,7 +114,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn requests_of_theirs_are_read(version in VERSIONS, id in option::of(text()), acks: i16, timeout_ms: i32, parts in parts()) {
+    fn decodes_reference_requests(version in VERSIONS, id in option::of(text()), acks: i16, timeout_ms: i32, parts in parts()) {
         let parts = keyed(version, &parts);
         let body = theirs(&request(id.clone(), acks, timeout_ms, &parts), version);
         let read = ProduceRequest::read(body.clone(), version).expect("sound");
@@ -132,7 +132,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_are_read_by_them(version in VERSIONS, answer in answer()) {
+    fn reference_decoder_reads_responses(version in VERSIONS, answer in answer()) {
         let answer = in_version(answer, version);
         let read: messages::ProduceResponse = as_they_read(&answer, version);
         prop_assert_eq!(&read, &expected(&answer, version));
@@ -141,7 +141,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_nearly_a_request_is_refused_or_read() {
+fn mutated_requests_are_rejected_or_decoded() {
     let some = |text: &'static str| Some(Bytes::from_static(text.as_bytes()));
     let parts = vec![
         (StrBytes::from_static_str("topic"), vec![(0, some("records")), (1, None), (2, some(""))]),
@@ -153,7 +153,7 @@ fn what_is_nearly_a_request_is_refused_or_read() {
         nearly(&body, |body| {
             let bytes = body.len();
             let parts = parts_of(&ProduceRequest::read(body, version)?);
-            // Whatever was read was there: each element takes three bytes at least.
+            // The input size bounds the element count: each takes at least three bytes.
             let elements = parts.len() + parts.iter().map(|(_, partitions)| partitions.len()).sum::<usize>();
             assert!(3 * elements <= bytes, "{elements} elements of {bytes} bytes");
             Ok(())

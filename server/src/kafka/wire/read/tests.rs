@@ -14,7 +14,7 @@ fn written(flexible: bool, fill: impl FnOnce(&mut Writer)) -> Reader {
 
 proptest! {
     #[test]
-    fn numbers_come_back(
+    fn numbers_round_trip(
         a: i8, b: i16, c: i32, d: i64, e: u16, f: u32, g: u32, h: i32, i: i64,
         yes: bool, id: [u8; 16], x in proptest::num::f64::NORMAL,
     ) {
@@ -29,7 +29,7 @@ proptest! {
     }
 
     #[test]
-    fn strings_bytes_and_arrays_come_back(
+    fn strings_bytes_and_arrays_round_trip(
         flexible: bool, text in ".{0,300}", maybe in proptest::option::of(".{0,9}"),
         bytes in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..300)),
         numbers in proptest::collection::vec(any::<i32>(), 0..200),
@@ -98,7 +98,7 @@ fn varints_of_too_many_bytes_are_refused() {
 }
 
 #[test]
-fn lengths_that_cannot_be_are_refused() {
+fn invalid_lengths_are_rejected() {
     let bad = |length: i32| WireError::Length { what: "x", at: 4, length };
     for n in [-2, i32::MIN] {
         assert_eq!(reader(&n.to_be_bytes(), false).nullable_bytes("x"), Err(bad(n)));
@@ -111,7 +111,7 @@ fn lengths_that_cannot_be_are_refused() {
     let huge = [0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0];
     assert_eq!(reader(&huge, false).bytes("x"), Err(WireError::Short { what: "x", at: 4, wanted: i32::MAX as usize, left: 4 }));
     assert_eq!(reader(&huge, false).count(2, "x"), Err(WireError::Count { what: "x", at: 4, count: i32::MAX as usize, least: 2, left: 4 }));
-    // Elements that take no bytes would be as many as anyone likes.
+    // Zero-sized elements would allow an unbounded count.
     assert!(matches!(reader(&huge, false).count(0, "x"), Err(WireError::Count { least: 1, .. })));
     assert!(matches!(reader(&[0xff, 0xff, 0xff, 0xff, 0x0f], true).skip_tags("x"), Err(WireError::Count { .. })));
 }

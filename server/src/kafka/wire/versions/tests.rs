@@ -2,12 +2,12 @@ use super::*;
 use kafka_protocol::messages::ApiKey;
 
 #[test]
-fn rows_go_by_their_keys_and_are_what_kafka_has() {
+fn api_table_is_sorted_by_key_and_matches_kafka() {
     assert!(ALL.is_sorted_by_key(|api| api.key));
     for row in ALL {
         let theirs = ApiKey::try_from(row.key).expect("a key of Kafka's");
         let range = theirs.valid_versions();
-        // The bytes that follow the first version of this one have no header.
+        // SaslHandshake v0 is followed by raw SASL bytes without a request header.
         let oldest = if *row == SASL_HANDSHAKE { 1 } else { range.min };
         assert!(oldest == row.min && row.max <= range.max, "{}: {} to {}, Kafka has {range}", row.name, row.min, row.max);
         assert_eq!(format!("{theirs:?}"), row.name);
@@ -22,7 +22,7 @@ fn rows_go_by_their_keys_and_are_what_kafka_has() {
 }
 
 #[test]
-fn two_say_that_they_take_versions_that_they_refuse() {
+fn only_produce_and_sasl_handshake_advertise_unsupported_versions() {
     assert_eq!([PRODUCE.advertised_min(), SASL_HANDSHAKE.advertised_min()], [0, 0]);
     assert!(PRODUCE.check(2).is_err() && SASL_HANDSHAKE.check(0).is_err());
     let others = ALL.iter().filter(|api| ![PRODUCE, SASL_HANDSHAKE].contains(api));

@@ -18,7 +18,7 @@ fn default_values_leave_no_tagged_field() {
 
 #[test]
 #[should_panic(expected = "they go by their numbers")]
-fn tagged_fields_out_of_order_are_our_own_fault() {
+fn tagged_fields_out_of_order_panic() {
     Writer::new(true).tags(|tags| {
         tags.put(1, 1, 0, Writer::i32);
         tags.put(0, 1, 0, Writer::i32);
@@ -26,7 +26,7 @@ fn tagged_fields_out_of_order_are_our_own_fault() {
 }
 
 #[test]
-fn large_records_are_pieces_of_their_own() {
+fn large_records_are_not_copied() {
     let (small, large) = (Bytes::from(vec![1; 100]), Bytes::from(vec![2; 5000]));
     let mut w = Writer::frame(true);
     w.records(Some(&[small.clone(), large.clone(), large.clone(), small.clone()]));
@@ -47,7 +47,7 @@ fn large_records_are_pieces_of_their_own() {
 }
 
 #[test]
-fn records_may_be_the_first_and_the_last() {
+fn records_can_start_and_end_a_frame() {
     let large = Bytes::from(vec![2; 5000]);
     let mut w = Writer::frame(false);
     w.records(Some(std::slice::from_ref(&large)));
@@ -57,7 +57,7 @@ fn records_may_be_the_first_and_the_last() {
 }
 
 #[test]
-fn a_legacy_string_is_cut_where_a_character_ends() {
+fn legacy_string_is_truncated_at_char_boundary() {
     let text = format!("x{}", "é".repeat(20_000));
     let mut w = Writer::new(false);
     w.string(&text);
