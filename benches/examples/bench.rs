@@ -1,4 +1,4 @@
-//! The harness by itself, as `millpond bench` runs it: builds without the server, for work on either.
+//! Standalone build of the `millpond bench` harness, which compiles without the server.
 //!
 //! ```text
 //! cargo run --release -p millpond-bench --example bench -- suite --program target/release/millpond
@@ -11,13 +11,13 @@ use millpond_bench::{BenchArgs, Common};
 struct Cli {
     #[command(flatten)]
     bench: BenchArgs,
-    /// Where a server listens, if none is started
+    /// Server addresses, used if no server is started
     #[arg(long, global = true, default_value = "127.0.0.1:7400", value_delimiter = ',')]
     server: Vec<String>,
-    /// Results as JSON
+    /// Print the results as JSON
     #[arg(long, global = true)]
     json: bool,
-    /// No progress
+    /// Do not print progress
     #[arg(long, global = true)]
     quiet: bool,
 }

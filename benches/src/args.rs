@@ -1,7 +1,6 @@
-//! What `millpond bench` and `millpond demo` take on the command line.
+//! Command-line arguments of `millpond bench` and `millpond demo`.
 //!
-//! What every command of `millpond` takes (`--server`, `--json`, `--quiet`) is not repeated here: the command hands it on as
-//! [`Common`].
+//! The global options of `millpond` (`--server`, `--json`, `--quiet`) are passed in as [`Common`].
 
 mod compare;
 mod moves;
@@ -13,10 +12,10 @@ use crate::units;
 use clap::{Args, Subcommand, ValueEnum};
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
-/// What the `millpond` command knows before it comes here.
+/// Global options of the `millpond` command.
 #[derive(Clone, Debug)]
 pub struct Common {
-    /// Servers as `host:port`; the first is used where none is started by ourselves.
+    /// Servers as `host:port`; the first is used unless the benchmark starts its own.
     pub servers: Vec<String>,
     /// Results as JSON on standard output instead of a table.
     pub json: bool,
@@ -37,7 +36,7 @@ Examples:
   millpond bench suite --report bench.html"
 )]
 pub struct BenchArgs {
-    /// What to measure.
+    /// The scenario to run.
     #[command(subcommand)]
     pub scenario: Scenario,
 }
@@ -57,7 +56,7 @@ pub enum Scenario {
     Mixed(LoadArgs),
     /// Measure the disk with io_uring, without a server
     Limit(LimitArgs),
-    /// Run the benchmarks of the README: the disk and the server in turns
+    /// Run the benchmarks of the README, alternating between the raw disk and the server
     Suite(SuiteArgs),
     /// Kill a server under load, and check that no acknowledged record is lost
     Crash(CrashArgs),
@@ -79,21 +78,21 @@ pub enum Scenario {
 /// A scenario that puts load on a server.
 #[derive(Args, Clone, Debug)]
 pub struct LoadArgs {
-    /// Which server.
+    /// Server options.
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Which load.
+    /// Workload options.
     #[command(flatten)]
     pub work: WorkArgs,
-    /// How fast and how long.
+    /// Rate and duration options.
     #[command(flatten)]
     pub pace: PaceArgs,
-    /// Where the results go.
+    /// Output options.
     #[command(flatten)]
     pub out: OutArgs,
 }
 
-/// Which server is measured, and on which CPUs.
+/// Options that select the server under test and the CPUs.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
 pub struct ServerArgs {
@@ -117,7 +116,7 @@ pub struct ServerArgs {
     pub program: Option<PathBuf>,
 }
 
-/// The load itself.
+/// Workload options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Load")]
 pub struct WorkArgs {
@@ -177,7 +176,7 @@ pub struct WorkArgs {
     pub keep: bool,
 }
 
-/// How fast and how long.
+/// Rate and duration options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Pace")]
 pub struct PaceArgs {
@@ -198,7 +197,7 @@ pub struct PaceArgs {
     pub correct_omission: Option<Duration>,
 }
 
-/// Where the results go.
+/// Output options.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Results")]
 pub struct OutArgs {
@@ -210,7 +209,7 @@ pub struct OutArgs {
     pub results: Option<PathBuf>,
 }
 
-/// The raw disk.
+/// Arguments of the raw disk benchmark.
 #[derive(Args, Clone, Debug)]
 pub struct LimitArgs {
     /// Directory on the disk to measure, for a temporary file
@@ -231,15 +230,15 @@ pub struct LimitArgs {
     /// CPU to run on
     #[arg(long, value_name = "CPU")]
     pub cpu: Option<usize>,
-    /// Where the results go.
+    /// Output options.
     #[command(flatten)]
     pub out: OutArgs,
 }
 
-/// The named set.
+/// Arguments of the benchmark suite.
 #[derive(Args, Clone, Debug)]
 pub struct SuiteArgs {
-    /// Which server. The suite always starts its own.
+    /// Server options. The suite always starts its own server.
     #[command(flatten)]
     pub server: ServerArgs,
     /// Benchmarks to run [default: all]
@@ -257,12 +256,12 @@ pub struct SuiteArgs {
     /// Bytes to write before reading them
     #[arg(long, default_value = "2GiB", value_parser = units::bytes, value_name = "SIZE")]
     pub load_bytes: u64,
-    /// Where the results go.
+    /// Output options.
     #[command(flatten)]
     pub out: OutArgs,
 }
 
-/// The crash driver.
+/// Arguments of the crash test.
 #[derive(Args, Clone, Debug)]
 pub struct CrashArgs {
     /// Number of rounds, each with at least one kill
@@ -291,7 +290,7 @@ pub struct CrashArgs {
     pub program: Option<PathBuf>,
 }
 
-/// The chaos test.
+/// Arguments of the chaos test.
 #[derive(Args, Clone, Debug)]
 pub struct ChaosArgs {
     /// Total time with faults, without the checks in between
@@ -332,7 +331,7 @@ pub struct ChaosArgs {
     pub program: Option<PathBuf>,
 }
 
-/// The failover test.
+/// Arguments of the failover test.
 #[derive(Args, Clone, Debug)]
 pub struct FailoverArgs {
     /// Number of leaders to kill
@@ -361,7 +360,7 @@ pub struct FailoverArgs {
     pub program: Option<PathBuf>,
 }
 
-/// The cost of replication.
+/// Arguments of the replication overhead benchmark.
 #[derive(Args, Clone, Debug)]
 pub struct ReplicationArgs {
     /// Number of nodes in the cluster
@@ -391,7 +390,7 @@ pub struct ReplicationArgs {
     /// Program to start as the server [default: this one]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// Which load.
+    /// Workload options.
     #[command(flatten)]
     pub work: WorkArgs,
 }
@@ -405,22 +404,22 @@ pub struct DemoArgs {
     /// Flights as ndjson, plain or zstd-compressed: objects with `ts` and `key`
     #[arg(long, visible_alias = "data", value_name = "FILE")]
     pub flights: Option<PathBuf>,
-    /// Load at most so many records
+    /// Maximum number of records to load
     #[arg(long, value_parser = units::positive, value_name = "N")]
     pub records: Option<usize>,
     /// Partitions of the topic
     #[arg(long, default_value = "4", value_parser = units::positive, value_name = "N")]
     pub partitions: usize,
-    /// Servers: with several, the one that is killed leads, and the others go on
+    /// Number of nodes; with several, a leader is killed and the others continue
     #[arg(long, default_value = "1", value_parser = units::positive, value_name = "N")]
     pub nodes: usize,
-    /// Where the server keeps its data; must be empty or missing [default: a new directory under the current one]
+    /// Data directory; must be empty or missing [default: a new directory under the current one]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Leave the server's data in place afterwards
     #[arg(long)]
     pub keep: bool,
-    /// Cores of each server, as `millpond serve --cores` takes them [default: all, one of each in a cluster]
+    /// Cores per server, see `millpond serve --cores` [default: all; one per node in a cluster]
     #[arg(long, value_name = "N|CPUS")]
     pub server_cpus: Option<String>,
     /// The `millpond` program to start [default: this one]
@@ -428,12 +427,12 @@ pub struct DemoArgs {
     pub program: Option<PathBuf>,
 }
 
-/// A rate in batches per second, or a share of what a closed loop reaches.
+/// A rate in batches per second, or a fraction of the closed-loop rate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rate {
     /// Batches per second, all connections together.
     PerSecond(f64),
-    /// Of the closed loop's rate, 0 to 1.
+    /// Fraction of the closed-loop rate, where 1 is 100%.
     OfMax(f64),
 }
 
@@ -456,18 +455,18 @@ impl FromStr for Rate {
     }
 }
 
-/// How often which key comes.
+/// Key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Distribution {
-    /// Each as often as any other.
+    /// All keys are equally likely.
     Uniform,
-    /// The first far more often than the last (Zipf, exponent 1).
+    /// Skewed towards the first keys (Zipf, exponent 1).
     Zipf,
-    /// One after the other.
+    /// Keys in sequence.
     Sequential,
 }
 
-/// What an ack means.
+/// Acknowledgement level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AcksArg {
     /// Synced.
@@ -491,14 +490,14 @@ pub enum Codec {
     Zstd,
 }
 
-/// What the values look like.
+/// Kind of record values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Payload {
-    /// JSON events with names, numbers and times: zstd makes about a third of them.
+    /// JSON events with names, numbers and times; zstd compresses them to about a third.
     Realistic,
     /// Random bytes.
     Incompressible,
-    /// One line again and again.
+    /// One repeated line.
     Compressible,
 }
 

@@ -1,57 +1,56 @@
-//! What is sent: records of a given shape, made from a seed before the run.
+//! Generates records of a given shape from a seed before the run.
 //!
-//! Values come in three kinds. *Realistic* ones are JSON events of which zstd makes about a third, so that what a system
-//! gains or loses by compression shows as it would in life.
+//! There are three kinds of values. *Realistic* values are JSON events that zstd compresses to about a third, so compression has the effect it would have in production.
 
 use crate::args::{Codec, Distribution, Payload, WorkArgs};
 use anyhow::{Result, ensure};
 use rand::{Rng, RngCore, SeedableRng, rngs::SmallRng};
 use std::fmt::Write;
 
-/// Bytes of a record beside its value, about.
+/// Approximate overhead per record in bytes.
 const RECORD_BYTES: u64 = 12;
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 12;
-/// Bytes of a stamp at the beginning of a batch's first value.
+/// Size of the timestamp at the start of a batch's first value.
 pub const STAMP_BYTES: usize = 8;
-/// A pool holds so many bytes at most: it should stay in a cache of the CPU.
+/// Maximum size of a batch pool, chosen to fit in a CPU cache.
 const POOL_BYTES: usize = 512 * 1024;
-/// And so many batches.
+/// Maximum number of batches in a pool.
 const POOL_BATCHES_MAX: usize = 64;
 
-/// What batches look like.
+/// Parameters of the generated batches.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Shape {
     /// Bytes of a value.
     pub value_bytes: usize,
     /// Records in a batch.
     pub records: usize,
-    /// Different keys; 0 for none.
+    /// Number of distinct keys; 0 for records without keys.
     pub keys: u64,
-    /// Which key how often.
+    /// Key distribution.
     pub distribution: Distribution,
-    /// By whom batches are compressed.
+    /// Compression codec.
     pub compression: Codec,
-    /// What values look like.
+    /// Kind of values.
     pub payload: Payload,
-    /// Makes it reproducible.
+    /// Seed of the random keys and values.
     pub seed: u64,
 }
 
 /// One record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
-    /// Its key.
+    /// The record key.
     pub key: Option<Vec<u8>>,
-    /// Its value.
+    /// The record value.
     pub value: Vec<u8>,
 }
 
 impl Shape {
-    /// From the command line.
+    /// Builds a shape from the command-line arguments.
     ///
     /// # Errors
-    /// If sizes make no sense.
+    /// If the message size or the batch size is out of range.
     pub fn of(work: &WorkArgs) -> Result<Self> {
         ensure!(work.message_size >= 1 && work.message_size <= 8 << 20, "--message-size goes from 1 byte to 8 MiB");
         let key_bytes = if work.keys >= 1.0 { KEY_BYTES as u64 } else { 0 };
@@ -84,13 +83,13 @@ impl Shape {
         }
     }
 
-    /// Whether a stamp can be written into a finished batch.
+    /// Returns whether a timestamp can be written into an encoded batch.
     #[must_use]
     pub fn takes_stamps(&self) -> bool {
         self.compression == Codec::None && self.value_bytes >= STAMP_BYTES
     }
 
-    /// How many different batches a connection sends in turns.
+    /// Returns the number of distinct batches that a connection cycles through.
     #[must_use]
     pub fn pool(&self) -> usize {
         (POOL_BYTES / (self.records * self.value_bytes).max(1)).clamp(2, POOL_BATCHES_MAX)
@@ -151,7 +150,7 @@ fn event(out: &mut Vec<u8>, rng: &mut SmallRng) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Draws numbers below a bound as often as a distribution has it.
+/// Samples numbers below a bound from a distribution.
 #[derive(Clone, Debug)]
 pub struct Picker {
     bound: u64,
@@ -161,13 +160,13 @@ pub struct Picker {
 }
 
 impl Picker {
-    /// Numbers below `bound`, which is at least 1.
+    /// Creates a picker of numbers below `bound`, which is raised to at least 1.
     #[must_use]
     pub fn new(bound: u64, distribution: Distribution, seed: u64) -> Self {
         Self { bound: bound.max(1), distribution, next: seed % bound.max(1), rng: SmallRng::seed_from_u64(seed) }
     }
 
-    /// The next one.
+    /// Returns the next sample.
     pub fn pick(&mut self) -> u64 {
         match self.distribution {
             Distribution::Sequential => {

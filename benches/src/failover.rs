@@ -1,9 +1,6 @@
-//! How long writes stand still when the leader of a partition dies: `millpond bench failover`.
+//! `millpond bench failover`: measures how long writes stall when a partition leader dies.
 //!
-//! A writer per partition sends small records at an even pace and waits for none of them, with the client's and the server's default settings.
-//! The process of a node that leads some of the partitions is killed (SIGKILL) at a moment that nobody chose. For each partition that it led, the
-//! gap is the time from just before the kill to the first ack of a record that was sent after it: acks that were on their way do not count.
-//! Then the node is started again, and the next round begins when the cluster is whole.
+//! One writer per partition sends small records at a fixed rate without waiting for acks, with default client and server settings. A node that leads some of the partitions gets SIGKILL at a random time. For each partition it led, the gap is the time from just before the kill to the first ack of a record sent after it; acks already in flight do not count. The node is then restarted, and the next round begins once the cluster is healthy.
 
 use crate::{
     args::{Common, FailoverArgs},
@@ -30,20 +27,20 @@ use tokio::{
 const TOPIC: &str = "failover";
 /// Bytes of a record.
 const RECORD_BYTES: usize = 100;
-/// Records of a writer that are not acknowledged yet: more than are sent in the longest gap that is waited for.
+/// Maximum unacknowledged records per writer; more than it sends within `GAP_MAX`.
 const UNACKED_MAX: usize = 100_000;
-/// The wait before a second try, where the longest one is said.
+/// Initial retry backoff when `--backoff-max` is set.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// The cluster is whole again within this time.
+/// Time allowed for the cluster to become healthy.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A gap is not waited for longer.
+/// Maximum time to wait for writes to resume.
 const GAP_MAX: Duration = Duration::from_secs(60);
-/// From a cluster that is whole to the kill, in milliseconds.
+/// Delay from a healthy cluster to the kill, in milliseconds.
 const CALM_MS: std::ops::Range<u64> = 500..1500;
-/// What is promised at default settings: half of the gaps, and all but one in a hundred.
+/// Targets for the p50 and p99 gap at default settings.
 const WANTED: (Duration, Duration) = (Duration::from_millis(600), Duration::from_millis(1500));
 
-/// Runs it. Its servers are gone afterwards, however it ends.
+/// Runs the failover benchmark. The servers are terminated afterwards, even on failure.
 pub(crate) fn run(args: &FailoverArgs, common: &Common) -> Result<()> {
     ensure!((3..=9).contains(&args.nodes), "three nodes at least, and nine at most");
     let runtime =
@@ -58,7 +55,7 @@ pub(crate) fn run(args: &FailoverArgs, common: &Common) -> Result<()> {
     done?.print(common.json)
 }
 
-/// When the last kill was, and when each partition took a write after it.
+/// The time of the last kill and of each partition's first acknowledged write after it.
 #[derive(Debug)]
 struct Watch {
     killed: Option<Instant>,
@@ -89,7 +86,7 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
     admin.create_topic(NewTopic::new(TOPIC).partitions(u32::try_from(args.partitions)?)).await?;
     cluster.whole(WHOLE_TIMEOUT).await?;
     let shared = Shared::new(Mutex::new(Watch { killed: None, acked: vec![None; args.partitions] }));
-    // Writers stop when this goes.
+    // Dropping the sender stops the writers.
     let (going, goes) = watch::channel(());
     let mut writers = JoinSet::new();
     for partition in 0..args.partitions {
@@ -119,7 +116,7 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
     Ok(summary)
 }
 
-/// Kills a leader, waits for writes, and mends all.
+/// Kills a leader, waits for writes to resume and restores the cluster.
 async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summary: &mut Summary) -> Result<()> {
     sleep(Duration::from_millis(dice.random_range(CALM_MS))).await;
     let leaders = cluster.leaders(TOPIC).await?;
@@ -143,7 +140,7 @@ async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summar
             None => {}
         }
     };
-    // If all took a write before anyone was asked, it is known no better.
+    // If writes resumed before a metadata poll showed the new leaders, now is the best estimate.
     summary.led.push(led.unwrap_or_else(|| killed.elapsed()));
     for (leader, acked) in leaders.iter().zip(acked) {
         let gaps = if *leader == victim { &mut summary.gaps } else { &mut summary.others };
@@ -157,7 +154,7 @@ async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summar
     Ok(())
 }
 
-/// Sends to one partition at an even pace until it is told to stop.
+/// Sends to one partition at a fixed rate until stopped.
 async fn writer(client: Client, partition: usize, every: Duration, shared: Shared, mut goes: watch::Receiver<()>) -> Result<()> {
     let producer = client.producer().acks(Acks::All).build().await?;
     let (sent, acks) = mpsc::channel(UNACKED_MAX);
@@ -167,7 +164,7 @@ async fn writer(client: Client, partition: usize, every: Duration, shared: Share
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                // Only its end is told.
+                // Completes only when the sender is dropped.
                 _ = goes.changed() => return Ok(()),
             }
             let delivery = send(&producer, partition).await?;
@@ -199,17 +196,17 @@ async fn listen(mut acks: mpsc::Receiver<(Instant, Delivery)>, partition: usize,
 #[derive(Debug, Default)]
 struct Summary {
     rounds: usize,
-    /// Of partitions whose leader was killed.
+    /// Gaps of the partitions whose leader was killed.
     gaps: Vec<Duration>,
-    /// Of the others.
+    /// Gaps of the other partitions.
     others: Vec<Duration>,
-    /// Until a node that is left names other leaders for all that the dead one led.
+    /// Time until a surviving node reports new leaders for all partitions of the killed node.
     led: Vec<Duration>,
-    /// From the start of the node that was killed.
+    /// Time from the restart of the killed node until the cluster is healthy.
     whole: Vec<Duration>,
 }
 
-/// Of some times, in seconds.
+/// Percentiles of a set of durations, in seconds.
 #[derive(Debug, Serialize)]
 struct Spread {
     count: usize,
@@ -222,7 +219,7 @@ impl Spread {
     fn of(times: &[Duration]) -> Self {
         let mut sorted = times.to_vec();
         sorted.sort_unstable();
-        // The smallest value that so large a share of all does not exceed.
+        // Nearest-rank percentile.
         let at =
             |share: f64| sorted.get(((sorted.len() as f64 * share).ceil() as usize).saturating_sub(1)).map_or(0.0, Duration::as_secs_f64);
         Self { count: sorted.len(), p50_s: at(0.5), p99_s: at(0.99), max_s: at(1.0) }
@@ -234,7 +231,7 @@ impl Spread {
 }
 
 impl Summary {
-    /// To standard output.
+    /// Prints the report to standard output.
     fn print(&self, json: bool) -> Result<()> {
         let (gaps, others) = (Spread::of(&self.gaps), Spread::of(&self.others));
         let (led, whole) = (Spread::of(&self.led), Spread::of(&self.whole));

@@ -36,15 +36,15 @@ pub use args::{BenchArgs, Common, DemoArgs};
 /// Runs `millpond bench`.
 ///
 /// # Errors
-/// What went wrong, for people.
+/// If the benchmark or one of its checks fails.
 pub fn run(args: &BenchArgs, common: &Common) -> anyhow::Result<()> {
     scenario::run(args, common)
 }
 
-/// Runs `millpond demo`. Starts a runtime of its own: not to be called from within one.
+/// Runs `millpond demo`. Starts its own async runtime, so it must not be called from within one.
 ///
 /// # Errors
-/// What went wrong, or which check failed, for people.
+/// If the demo or one of its checks fails.
 pub fn demo(args: &DemoArgs, common: &Common) -> anyhow::Result<()> {
     demo::run(args, common)
 }

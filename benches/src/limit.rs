@@ -1,12 +1,11 @@
-//! What the disk gives without a server: the same writes with the raw io-uring crate.
+//! Measures the raw disk limit: the server's I/O patterns, issued directly with the io-uring crate.
 //!
-//! One file, opened with O_DIRECT, filled once and then written over and over, as the journal's recycled files are:
-//! so no write has to record new extents, and an fdatasync is as cheap as it can be. Four measurements:
+//! One O_DIRECT file is filled once and then overwritten, like the journal's recycled files. No write allocates extents, so fdatasync is as cheap as possible. There are four measurements:
 //!
-//! * *one by one*: a write, an fdatasync, the next. Its median is the least that a synced ack can take.
-//! * *gathered*: the writes of all writers as one large write, then one fdatasync: group commit as the server does it.
-//! * *side by side*: the same writes at once, one by one in the queue, then one fdatasync.
-//! * *read*: the file from its beginning, several large reads in flight.
+//! - `one_by_one`: one write per fdatasync. Its median is the lower bound for a synced ack.
+//! - `gathered`: the data of all writers in one large write, then one fdatasync, like the server's group commit.
+//! - `side_by_side`: the same data as concurrent individual writes, then one fdatasync.
+//! - `read`: a sequential scan of the file with several large reads in flight.
 
 use crate::{
     args::LimitArgs,
@@ -28,10 +27,10 @@ const READ_BYTES: usize = 1 << 20;
 /// Reads in flight.
 const READ_DEPTH: usize = 8;
 
-/// What to measure.
+/// Parameters of the raw disk measurement.
 #[derive(Clone, Debug)]
 pub struct LimitSpec {
-    /// Directory on the disk in question.
+    /// Directory on the disk to measure.
     pub dir: PathBuf,
     /// Bytes of one write; a multiple of 4 KiB.
     pub write_bytes: usize,
@@ -43,9 +42,9 @@ pub struct LimitSpec {
     pub duration: Duration,
     /// CPU to run on.
     pub cpu: Option<usize>,
-    /// Measure the three kinds of writes; else only reads.
+    /// Whether to run the three write measurements.
     pub writes: bool,
-    /// Measure reads; else only writes.
+    /// Whether to run the read measurement.
     pub reads: bool,
 }
 
@@ -56,34 +55,34 @@ pub struct Figure {
     pub bytes_per_s: f64,
     /// Writes (or reads) per second.
     pub ops_per_s: f64,
-    /// Of a commit (writes and their sync), or of a read.
+    /// Latency of a commit (writes and their sync) or of a read.
     pub latency: Latency,
-    /// What the device counted meanwhile.
+    /// Change of the device counters during the measurement.
     pub device: Option<Counters>,
 }
 
-/// All four.
+/// Results of the four raw disk measurements.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Limit {
     /// Bytes of one write.
     pub write_bytes: usize,
     /// Writes that share a sync in the grouped measurements.
     pub writers: usize,
-    /// A write, an fdatasync, the next.
+    /// One write per fdatasync.
     pub one_by_one: Figure,
     /// All writers' bytes in one write, one fdatasync.
     pub gathered: Figure,
     /// All writers' writes at once, one fdatasync.
     pub side_by_side: Figure,
-    /// Reading in order.
+    /// Sequential reads.
     pub read: Figure,
 }
 
 impl LimitSpec {
-    /// From the command line.
+    /// Builds the parameters from the command-line arguments.
     ///
     /// # Errors
-    /// If the sizes do not fit each other.
+    /// If the sizes are invalid or inconsistent.
     pub fn of(args: &LimitArgs) -> Result<Self> {
         let spec = Self {
             dir: args.dir.clone(),
@@ -109,20 +108,20 @@ impl LimitSpec {
     }
 }
 
-/// A file that goes when this goes.
+/// A temporary file, removed on drop.
 struct Scratch(PathBuf);
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // It may be gone already; there is nothing to do about anything else.
+        // Best effort: the file may not exist.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-/// Runs all four, on a thread of its own; says on `progress` what it does.
+/// Runs the measurements on a separate thread and reports each step to `progress`.
 ///
 /// # Errors
-/// If the disk refuses, or the thread cannot be had.
+/// If the parameters are invalid, disk I/O fails, or the thread cannot be pinned or panics.
 pub fn run(spec: &LimitSpec, progress: impl Fn(&str) + Sync) -> Result<Limit> {
     spec.check()?;
     std::fs::create_dir_all(&spec.dir).with_context(|| format!("making {}", spec.dir.display()))?;
@@ -185,7 +184,7 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Waits for exactly `n` operations, each of which must have moved `bytes` in all or be a sync.
+    /// Waits for exactly `n` operations, each of which must transfer `bytes` bytes or be a sync.
     fn wait_all(&mut self, n: usize, bytes: usize) -> Result<()> {
         let (mut done, mut short) = (0, false);
         while done < n {
@@ -212,7 +211,7 @@ impl Bench<'_> {
         self.wait_all(1, 0)
     }
 
-    /// `count` writes of `bytes` each, then one sync, again and again.
+    /// Measures repeated commits of `count` writes of `bytes` each and one sync.
     fn commits(&mut self, count: usize, bytes: usize) -> Result<Figure> {
         let mut histogram = latencies();
         let warm_until = Instant::now() + self.spec.duration / 10;

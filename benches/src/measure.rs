@@ -1,19 +1,19 @@
-//! Latencies and their summary, and what happened over time.
+//! Latency histograms, their summaries and time series.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
-/// Longest latency told apart, in ns; anything longer counts as this.
+/// Maximum recorded latency in nanoseconds; larger values are clamped.
 const LATENCY_NS_MAX: u64 = 600_000_000_000;
-/// Slots of a series at most.
+/// Maximum number of slots in a time series.
 const SLOTS_MAX: u32 = 120;
-/// A run without a planned end is counted for at most so long.
+/// Maximum measured duration of a run without a planned end.
 const OPEN_ENDED: Duration = Duration::from_secs(24 * 3600);
 /// A slot is at least this long.
 const SLOT_MIN: Duration = Duration::from_millis(100);
 
-/// A histogram of latencies in nanoseconds, to three digits.
+/// Creates a histogram of latencies in nanoseconds with three significant digits.
 #[must_use]
 pub fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("bounds that hdrhistogram takes")
@@ -27,30 +27,30 @@ pub fn record(histogram: &mut Histogram<u64>, latency: Duration) {
 /// A summary of latencies, all in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// How many.
+    /// Number of samples.
     pub count: u64,
     /// Mean.
     pub mean_ns: f64,
     /// Smallest.
     pub min_ns: u64,
-    /// Half were at most this.
+    /// Median.
     pub p50_ns: u64,
-    /// 90 %.
+    /// 90th percentile.
     pub p90_ns: u64,
-    /// 99 %.
+    /// 99th percentile.
     pub p99_ns: u64,
-    /// 99.9 %.
+    /// 99.9th percentile.
     pub p999_ns: u64,
-    /// 99.99 %.
+    /// 99.99th percentile.
     pub p9999_ns: u64,
     /// Largest.
     pub max_ns: u64,
-    /// The whole curve: (share of 1, ns), dense towards 1.
+    /// The full distribution as (quantile, ns) points, denser towards 1.
     pub curve: Vec<(f64, u64)>,
 }
 
 impl Latency {
-    /// Sums a histogram up.
+    /// Summarizes a histogram.
     #[must_use]
     pub fn of(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
@@ -73,22 +73,22 @@ impl Latency {
     }
 }
 
-/// One slot of time.
+/// One interval of a time series.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Slot {
-    /// Its beginning, in seconds from where measuring began.
+    /// Start of the slot, in seconds since the start of the window.
     pub at_s: f64,
-    /// Its length, in seconds.
+    /// Length of the slot in seconds.
     pub len_s: f64,
-    /// Requests that ended in it.
+    /// Requests completed in the slot.
     pub requests: u64,
-    /// Records in them.
+    /// Records in the completed requests.
     pub records: u64,
-    /// Bytes in them.
+    /// Bytes in the completed requests.
     pub bytes: u64,
-    /// Median latency of those, in ns.
+    /// Median latency in nanoseconds.
     pub p50_ns: u64,
-    /// And their 99th percentile, in ns.
+    /// 99th percentile latency in nanoseconds.
     pub p99_ns: u64,
 }
 
@@ -111,7 +111,7 @@ impl Counting {
     }
 }
 
-/// The window that is measured, and what is counted in it. One per thread of the load generator, merged at the end.
+/// Records throughput and latency within a window. Each generator thread has one; they are merged at the end.
 pub struct Recorder {
     from: Instant,
     to: Instant,
@@ -121,19 +121,19 @@ pub struct Recorder {
     total: Totals,
 }
 
-/// What was counted inside the window.
+/// Totals of the measurement window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
-    /// Requests that ended well.
+    /// Successful requests.
     pub requests: u64,
-    /// Records in them.
+    /// Records in the successful requests.
     pub records: u64,
-    /// Bytes in them, as batches on the wire.
+    /// Size of their batches on the wire.
     pub bytes: u64,
 }
 
 impl Totals {
-    /// Both together.
+    /// Adds `other` to these totals.
     pub fn add(&mut self, other: Self) {
         self.requests += other.requests;
         self.records += other.records;
@@ -149,13 +149,13 @@ impl Recorder {
         Self { from, to: from + length, slot_len, slots: Vec::new(), latency: latencies(), total: Totals::default() }
     }
 
-    /// Measures from `from` on, until nothing comes any more. Slots grow as time goes on.
+    /// Measures from `from` without a planned end. Slots get longer as the run continues.
     #[must_use]
     pub fn open_ended(from: Instant) -> Self {
         Self { slot_len: SLOT_MIN, ..Self::new(from, OPEN_ENDED) }
     }
 
-    /// Makes slots twice as long, each out of two.
+    /// Doubles the slot length by merging adjacent pairs.
     fn fold(&mut self) {
         self.slot_len *= 2;
         let mut old = std::mem::take(&mut self.slots).into_iter();
@@ -167,7 +167,7 @@ impl Recorder {
         }
     }
 
-    /// The slot of a moment so long after the beginning; makes those before it.
+    /// Returns the slot at `since` after the window start, creating missing slots.
     fn slot(&mut self, since: Duration) -> &mut Counting {
         let mut at = (since.as_nanos() / self.slot_len.as_nanos()) as usize;
         while at >= SLOTS_MAX as usize {
@@ -192,7 +192,7 @@ impl Recorder {
         self.to
     }
 
-    /// A request ended at `now`; throughput counts it if that is inside the window.
+    /// Counts a request towards throughput if it completed inside the window.
     pub fn ended(&mut self, now: Instant, latency: Duration, records: u64, bytes: u64) {
         let Some(since) = now.checked_duration_since(self.from) else { return };
         if now >= self.to {
@@ -206,14 +206,14 @@ impl Recorder {
         record(&mut slot.latency, latency);
     }
 
-    /// A request that was to begin at `intended` took so long; latency counts it if it was to begin inside the window.
+    /// Records a request's latency if its intended send time is inside the window.
     pub fn took(&mut self, intended: Instant, latency: Duration) {
         if intended >= self.from && intended < self.to {
             record(&mut self.latency, latency);
         }
     }
 
-    /// Adds what another thread counted in the same window.
+    /// Merges another thread's measurements of the same window.
     pub fn merge(&mut self, other: &Self) {
         self.total.add(other.total);
         self.latency.add(&other.latency).expect("histograms of the same bounds");
@@ -225,7 +225,7 @@ impl Recorder {
         }
     }
 
-    /// What was counted.
+    /// Returns the totals of the window.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.total
@@ -237,7 +237,7 @@ impl Recorder {
         &self.latency
     }
 
-    /// What happened over time.
+    /// Returns the time series.
     #[must_use]
     pub fn series(&self) -> Vec<Slot> {
         let length = self.to - self.from;
@@ -258,7 +258,7 @@ impl Recorder {
     }
 }
 
-/// The median of some figures; 0 of none.
+/// Returns the median, or 0 for an empty slice.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();

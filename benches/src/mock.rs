@@ -1,4 +1,4 @@
-//! A server for the tests of the harness: one core, everything in memory, every batch checked.
+//! A single-core, in-memory server for the harness tests that validates every batch.
 
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{check, stamp};
@@ -22,7 +22,7 @@ use tokio::{
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Partition {
-    /// With their end offsets.
+    /// Stored batches with their end offsets.
     pub(crate) batches: Vec<(u64, Bytes)>,
     /// The next sequence of each producer.
     sequences: BTreeMap<i64, i32>,
@@ -38,13 +38,13 @@ impl Partition {
 pub(crate) struct State {
     pub(crate) topics: BTreeMap<String, Vec<Partition>>,
     producers: u64,
-    /// The server does nothing for so long before it answers each produce, once each.
+    /// Delays before produce responses; each request consumes one.
     pub(crate) stalls: Vec<Duration>,
-    /// Refuse so many batches for want of room.
+    /// Number of batches still to reject as overloaded.
     pub(crate) overloaded: u32,
 }
 
-/// A running mock; ends with its runtime, which ends with this.
+/// A running mock server, stopped on drop.
 pub(crate) struct Mock {
     pub(crate) address: String,
     state: Arc<Mutex<State>>,

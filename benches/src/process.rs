@@ -1,4 +1,4 @@
-//! A child of ours that is there to be killed. It is gone when this goes, however that comes about.
+//! Child processes that never outlive their handle.
 
 use crate::{server::STOP_TIMEOUT, sys};
 use anyhow::{Context, Result, ensure};
@@ -13,16 +13,17 @@ use tokio::{
     time::timeout,
 };
 
-/// A process that was killed is gone within this time.
+/// Time allowed for a killed process to exit.
 const REAP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// A child process, killed and reaped on drop.
 #[derive(Debug)]
 pub(crate) struct Process(Child);
 
 impl Process {
-    /// Starts one in a group of its own: Ctrl-C is for us, and we end it. It may run on these CPUs only, if any are named; it inherits
-    /// that from the thread that starts it. To be called within a runtime.
+    /// Spawns a child in its own process group, so that Ctrl-C reaches only the harness.
+    ///
+    /// Unless `cpus` is empty, the child is spawned from a pinned thread and inherits its affinity. Must be called within a Tokio runtime.
     pub(crate) fn spawn(mut command: Command, cpus: &[usize]) -> std::io::Result<Self> {
         command.kill_on_drop(true).process_group(0);
         if cpus.is_empty() {
@@ -37,34 +38,34 @@ impl Process {
         std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that starts it panicked")))
     }
 
-    /// Its process.
+    /// Returns the process id.
     pub(crate) fn pid(&self) -> Result<u32> {
         self.0.id().context("the process has ended by itself")
     }
 
-    /// What it says, if that was to be a pipe; once.
+    /// Takes the child's stdout, if it is piped and has not been taken yet.
     pub(crate) fn stdout(&mut self) -> Option<ChildStdout> {
         self.0.stdout.take()
     }
 
-    /// Whether it ended by itself, and how.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn ended(&mut self) -> std::io::Result<Option<ExitStatus>> {
         self.0.try_wait()
     }
 
-    /// Waits until it has ended, so long at most.
+    /// Waits up to `at_most` for the process to exit.
     pub(crate) async fn wait(&mut self, at_most: Duration) -> Result<ExitStatus> {
         let ended = timeout(at_most, self.0.wait()).await;
         ended.with_context(|| format!("it does not end within {at_most:?}"))?.context("waiting for a process")
     }
 
-    /// Asks it to stop (SIGTERM), and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn stop(mut self) -> Result<ExitStatus> {
         sys::ask_to_stop(self.pid()?).context("asking it to stop")?;
         self.wait(STOP_TIMEOUT).await
     }
 
-    /// Each thread, what it is doing (R runs, S waits, D waits for a disk) and where in the kernel: for one that hangs.
+    /// Lists each thread's name, state (R running, S sleeping, D disk wait) and kernel wait channel, to diagnose a hang.
     pub(crate) fn threads(&self) -> String {
         let Some(pid) = self.0.id() else { return "gone".into() };
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
@@ -77,13 +78,13 @@ impl Process {
         tasks.map(line).collect::<Vec<_>>().join(", ")
     }
 
-    /// Ends it as a crash would (SIGKILL), and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
         if self.0.try_wait().context("looking at a process")?.is_none() {
             self.0.start_kill().context("killing a process")?;
         }
         let until = Instant::now() + REAP_TIMEOUT;
-        // Its files and ports are free once it is gone, which takes the kernel well below a millisecond, mostly.
+        // Files and ports are released on exit, which usually takes well under a millisecond.
         while self.0.try_wait().context("waiting for a process")?.is_none() {
             ensure!(Instant::now() < until, "a process was killed and is still there");
             std::thread::sleep(Duration::from_micros(200));

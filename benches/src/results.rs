@@ -1,4 +1,4 @@
-//! What a run leaves behind: as JSON, and for the table and the report.
+//! Benchmark results, as written to JSON and rendered by the reports.
 
 pub mod compared;
 
@@ -10,22 +10,22 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Everything of one call of the harness.
+/// All results of one harness invocation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Results {
-    /// Where it was measured.
+    /// The machine and build.
     pub facts: Facts,
     /// The system that was measured, and its version.
     pub system: String,
-    /// Which CPUs were whose; `None` where the server is not ours.
+    /// CPU assignment; `None` for an external server.
     pub placement: Option<Placement>,
     /// The rows of the suite.
     pub rows: Vec<Row>,
     /// All runs, in order.
     pub runs: Vec<Run>,
-    /// All limits, in order.
+    /// All raw disk measurements, in order.
     pub limits: Vec<Limit>,
-    /// Another system beside ours.
+    /// The comparison with another system, if one was run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared: Option<compared::Compared>,
 }
@@ -33,33 +33,33 @@ pub struct Results {
 /// One run of load.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Run {
-    /// What it was.
+    /// The name of the run.
     pub name: String,
-    /// The row of the suite that it belongs to; empty outside it.
+    /// The suite row that the run belongs to; empty outside the suite.
     pub row: String,
-    /// Everything that was on: acks, syncs, replicas, sizes, connections.
+    /// Settings of the run: acks, syncs, replicas, sizes, connections.
     pub on: Vec<(String, String)>,
     /// The rate that was offered, in requests per second; `None` in a closed loop.
     pub offered_per_s: Option<f64>,
     /// Measured time, in seconds.
     pub seconds: f64,
-    /// What was counted in it.
+    /// Totals of the measurement window.
     pub totals: Totals,
-    /// From the intended send time to the answer.
+    /// Latency from the intended send time to the response.
     pub latency: Latency,
-    /// From the intended send time to a reader's hands, where somebody followed.
+    /// Latency from the intended send time to a tailing consumer, if there was one.
     pub end_to_end: Option<Latency>,
-    /// How late the generator itself was, in an open loop.
+    /// Scheduling delay of the generator in an open loop.
     pub late: Option<Latency>,
-    /// Requests that the system had no room for.
+    /// Requests rejected because the system was overloaded.
     pub refused: u64,
-    /// What happened over time.
+    /// Throughput and latency over time.
     pub series: Vec<Slot>,
-    /// What the server used; `None` where it is not ours.
+    /// Resource usage of the server; `None` for an external server.
     pub server: Option<Used>,
     /// CPU time of the load generator, in seconds.
     pub client_cpu_s: f64,
-    /// What the disk did meanwhile, for whomever.
+    /// Disk activity during the run, including that of other processes.
     pub device: Option<Counters>,
 }
 
@@ -100,7 +100,7 @@ pub enum Value {
     AcksPerS(f64),
     /// Nanoseconds.
     Ns(f64),
-    /// Of nothing.
+    /// A dimensionless number.
     Plain(f64),
 }
 
@@ -113,7 +113,7 @@ impl Value {
         }
     }
 
-    /// The same unit, another number.
+    /// Returns `number` in this value's unit.
     #[must_use]
     pub fn with(self, number: f64) -> Self {
         match self {
@@ -124,7 +124,7 @@ impl Value {
         }
     }
 
-    /// For people.
+    /// Formats the value with its unit.
     #[must_use]
     pub fn show(self) -> String {
         use crate::units::{show_count, show_ns, show_rate, three};
@@ -137,7 +137,7 @@ impl Value {
     }
 }
 
-/// What a row should reach.
+/// The target of a suite row.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wanted {
@@ -148,7 +148,7 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    /// Whether it does.
+    /// Returns whether `result` meets the target.
     #[must_use]
     pub fn is_met(self, result: f64) -> bool {
         match self {
@@ -158,45 +158,45 @@ impl Wanted {
     }
 }
 
-/// One turn of a row: both sides, measured one right after the other.
+/// One repetition of a row: the server and its baseline, measured back to back.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Turn {
-    /// The server's figure.
+    /// The server's measurement.
     pub ours: Value,
-    /// What it is compared with.
+    /// The baseline measurement.
     pub other: Value,
-    /// What is judged: mostly ours / other.
+    /// The value compared with the target, usually `ours / other`.
     pub result: f64,
 }
 
 /// A row of the suite.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Row {
-    /// Its name, for `--only`.
+    /// The row's name, as accepted by `--only`.
     pub name: String,
-    /// What is measured.
+    /// Description of the measurement.
     pub what: String,
-    /// What it is compared with.
+    /// Description of the baseline.
     pub against: String,
-    /// How the result comes about.
+    /// Formula of the result.
     pub how: String,
-    /// What it should be.
+    /// The target.
     pub wanted: Wanted,
-    /// All turns.
+    /// All repetitions.
     pub turns: Vec<Turn>,
-    /// How full the server's CPUs were in the turns, 0 to 1.
+    /// CPU utilization of the server during the runs, from 0 to 1.
     pub core: f64,
-    /// A saturated core is as good as the bound.
+    /// Whether a saturated core counts as meeting the target.
     pub core_counts: bool,
-    /// What else is worth knowing.
+    /// Additional observations.
     pub notes: Vec<String>,
 }
 
-/// A core is saturated from here on: the kernel's accounting by ticks does not show more for sure.
+/// Utilization from which a core counts as saturated. Tick-based kernel accounting does not reliably report more.
 const SATURATED: f64 = 0.95;
 
 impl Row {
-    /// The median result of all turns.
+    /// Returns the median result of all repetitions.
     #[must_use]
     pub fn result(&self) -> f64 {
         crate::measure::median(&self.turns.iter().map(|turn| turn.result).collect::<Vec<_>>())
@@ -209,13 +209,13 @@ impl Row {
         self.turns.first().map(|turn| side(turn).with(crate::measure::median(&values)))
     }
 
-    /// Whether the bound is met, by the result itself.
+    /// Returns whether the result meets the target, ignoring core saturation.
     #[must_use]
     pub fn is_met(&self) -> bool {
         self.wanted.is_met(self.result())
     }
 
-    /// Whether a core is saturated, where that counts.
+    /// Returns whether the core was saturated and this row accepts saturation.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
         self.core_counts && self.core >= SATURATED

@@ -1,4 +1,4 @@
-//! The server under load: one that runs already, or a child of ours in a directory of its own, and what its metrics say.
+//! The server under load: CPU placement, spawning it as a child process and sampling its metrics.
 
 use crate::{
     args::ServerArgs,
@@ -18,16 +18,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A server that recovers a lot may take this long until it serves.
+/// Time allowed for a server to become ready, including a long recovery.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// A server that is asked to stop does so within this time, or is killed.
+/// Time allowed for a graceful shutdown before the server is killed.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a scrape may take.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lines of its log that are shown where a server fails.
+/// Number of log lines shown when a server fails.
 const LOG_LINES: usize = 20;
 
-/// Which CPUs the server and the load generator use.
+/// CPU assignment of the server and the load generator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The server's cores, one CPU each.
@@ -36,7 +36,7 @@ pub struct Placement {
     pub client: Vec<usize>,
 }
 
-/// CPUs out of a list such as `0,2-5`, or the first so many of `allowed`.
+/// Parses `all`, a CPU list such as `0,2-5`, or a count that selects the first CPUs of `allowed`.
 pub(crate) fn cpus(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
     if text == "all" {
         return Ok(allowed.to_vec());
@@ -48,7 +48,7 @@ pub(crate) fn cpus(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
     cpu_list(text, allowed)
 }
 
-/// CPUs out of a list such as `0,2-5`, in which one number alone is a CPU, too.
+/// Parses a CPU list such as `0,2-5`. A single number is a CPU id, not a count.
 pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
     let bad = || format!("`{text}` names no CPUs; try 0, or 0,2-5");
     let mut out = Vec::new();
@@ -65,10 +65,10 @@ pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
 }
 
 impl Placement {
-    /// From the command line: one CPU for the server and the others for the client, unless it says otherwise.
+    /// Builds the placement from the command line. By default the server gets one CPU and the client the rest.
     ///
     /// # Errors
-    /// If CPUs are named that may not be used.
+    /// If a CPU list is invalid or names an unavailable CPU.
     pub fn of(args: &ServerArgs, allowed: &[usize]) -> Result<Self> {
         let server = cpus(args.server_cpus.as_deref().unwrap_or("1"), allowed)?;
         if let Some(cpu) = args.client_cpus.iter().find(|cpu| !allowed.contains(cpu)) {
@@ -79,36 +79,36 @@ impl Placement {
         } else {
             args.client_cpus.clone()
         };
-        // With all CPUs given to the server, one thread anywhere sends.
+        // If the server has all CPUs, `client` is empty and the generator uses one unpinned thread.
         Ok(Self { server, client })
     }
 }
 
-/// A child of ours; stopped when this goes.
+/// A server child process, killed on drop.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
     spec: ServerSpec,
-    /// Where it listens.
+    /// The address for clients.
     pub listen: String,
-    /// Where its metrics are.
+    /// The address of the metrics endpoint.
     pub http: SocketAddr,
 }
 
-/// How to start it.
+/// Configuration of a server process.
 #[derive(Clone, Debug)]
 pub struct ServerSpec {
     /// The `millpond` program.
     pub program: PathBuf,
-    /// Where its data lies.
+    /// The data directory.
     pub data: PathBuf,
-    /// Its CPUs.
+    /// The CPUs that the server is pinned to.
     pub cpus: Vec<usize>,
-    /// Its memory, as `millpond serve --memory` takes it.
+    /// Value of `millpond serve --memory`.
     pub memory: Option<String>,
 }
 
-/// What it says when it serves.
+/// The server's readiness message.
 #[derive(Deserialize)]
 struct Ready {
     listen: SocketAddr,
@@ -116,15 +116,15 @@ struct Ready {
 }
 
 impl Server {
-    /// Starts one, all of its threads on its CPUs and no other, and waits until it serves.
+    /// Starts a server with all its threads restricted to its CPUs, and waits until it is ready.
     ///
     /// # Errors
-    /// If it does not; with the end of its log.
+    /// If the server does not start. The error includes the end of its log.
     pub fn start(spec: &ServerSpec) -> Result<Self> {
         fs::create_dir_all(&spec.data).with_context(|| format!("making {}", spec.data.display()))?;
         let log = spec.log();
         let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
-        // One CPU alone would read as a count.
+        // Use ranges: a single number would be parsed as a core count.
         let list: Vec<String> = spec.cpus.iter().map(|cpu| format!("{cpu}-{cpu}")).collect();
         let mut command = Command::new(&spec.program);
         command.args(["serve", "--json", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "warn"]);
@@ -142,7 +142,7 @@ impl Server {
                 Ok(Self { child, spec: spec.clone(), listen: listen.to_string(), http })
             }
             Err(error) => {
-                // It may have ended by itself.
+                // The process may already have exited.
                 let _ = child.kill();
                 let status = child.wait().map_or_else(|e| e.to_string(), |status| status.to_string());
                 Err(error.context(format!("the server did not start ({status}); the end of its log:\n{}", tail(&log))))
@@ -150,22 +150,22 @@ impl Server {
         }
     }
 
-    /// Its process.
+    /// Returns the process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// The CPUs that it is confined to.
+    /// Returns the CPUs that the server is pinned to.
     #[must_use]
     pub fn cpus(&self) -> &[usize] {
         &self.spec.cpus
     }
 
-    /// Asks it to stop and waits until it has.
+    /// Stops the server with SIGTERM and waits for it to exit.
     ///
     /// # Errors
-    /// If it does not in time, or fails.
+    /// If the server does not exit in time or exits with an error.
     pub fn stop(mut self) -> Result<ServerSpec> {
         sys::ask_to_stop(self.child.id()).context("asking the server to stop")?;
         let until = Instant::now() + STOP_TIMEOUT;
@@ -180,16 +180,16 @@ impl Server {
         }
     }
 
-    /// Looks at its process and its metrics.
+    /// Samples the server's resource usage and metrics.
     ///
     /// # Errors
-    /// If it has gone.
+    /// If the server has exited.
     pub fn look(&self) -> Result<Look> {
         look(self.pid(), self.http, &self.spec.cpus)
     }
 }
 
-/// Looks at a server that is confined to these CPUs.
+/// Samples the resource usage and metrics of a server pinned to `cpus`.
 pub(crate) fn look(pid: u32, http: SocketAddr, cpus: &[usize]) -> Result<Look> {
     let process = Process::look(pid).context("looking at the server's process")?;
     let busy_s = busy_s(cpus).context("asking how busy CPUs are")? / cpus.len().max(1) as f64;
@@ -204,7 +204,7 @@ impl ServerSpec {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already; a child of ours that has not been waited for keeps its pid.
+        // The process may already have exited. Its pid cannot be reused until it is reaped.
         if matches!(self.child.try_wait(), Ok(None)) {
             let _ = self.child.kill();
             let _ = self.child.wait();
@@ -212,7 +212,7 @@ impl Drop for Server {
     }
 }
 
-/// Starts a program that may run on these CPUs only: it inherits that from the thread that starts it.
+/// Spawns a program restricted to `cpus`; it inherits the affinity of the spawning thread.
 fn spawn_on(mut command: Command, cpus: &[usize]) -> std::io::Result<Child> {
     let cpus = cpus.to_vec();
     let start = move || {
@@ -228,9 +228,9 @@ fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
         let mut stdout = BufReader::new(stdout);
         let mut first = String::new();
         let read = stdout.read_line(&mut first).map(|n| (n > 0).then_some(first));
-        // Nobody waits any more only after the timeout.
+        // The receiver is gone only after the timeout.
         let _ = line.send(read);
-        // The rest is read too, so that the server never waits for us.
+        // Drain the pipe so that the server never blocks on stdout.
         let _ = std::io::copy(&mut stdout, &mut std::io::sink());
     });
     let read = came.recv_timeout(START_TIMEOUT).with_context(|| format!("waiting {START_TIMEOUT:?} for it to serve"))?;
@@ -243,14 +243,14 @@ pub(crate) fn tail(log: &Path) -> String {
     lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
 }
 
-/// The server at one moment.
+/// A sample of the server's resource usage and metrics.
 #[derive(Clone, Debug, Default)]
 pub struct Look {
-    /// Its process.
+    /// Resource usage of the process.
     pub process: Process,
-    /// Time that the CPUs it is confined to have been busy, in seconds, the mean of them; `None` where it is not confined.
+    /// Mean busy time of the server's CPUs in seconds; `None` if the server is not pinned.
     pub cpus_busy_s: Option<f64>,
-    /// Its metrics.
+    /// The scraped metrics.
     pub metrics: Metrics,
 }
 
@@ -259,7 +259,7 @@ pub struct Look {
 pub struct Metrics(BTreeMap<String, f64>);
 
 impl Metrics {
-    /// Reads the text format.
+    /// Parses the Prometheus text format.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut out = BTreeMap::new();
@@ -273,7 +273,7 @@ impl Metrics {
         Self(out)
     }
 
-    /// A counter or gauge, without `millpond_` before it; 0 where there is none.
+    /// Returns a counter or gauge by its name without the `millpond_` prefix, or 0 if it is absent.
     #[must_use]
     pub fn get(&self, name: &str) -> f64 {
         let name = format!("millpond_{name}");
@@ -284,7 +284,7 @@ impl Metrics {
 /// Reads `/metrics`.
 ///
 /// # Errors
-/// If nobody answers, or not with metrics.
+/// If the request fails or the status is not 200.
 pub fn scrape(at: SocketAddr) -> Result<Metrics> {
     let body = get(at, "/metrics").with_context(|| format!("reading http://{at}/metrics"))?;
     Ok(Metrics::parse(&body))
@@ -294,7 +294,7 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&at, SCRAPE_TIMEOUT)?;
     stream.set_read_timeout(Some(SCRAPE_TIMEOUT))?;
     stream.set_write_timeout(Some(SCRAPE_TIMEOUT))?;
-    // HTTP 1.0: the answer ends with the connection, and comes in one piece.
+    // With HTTP 1.0 the response is not chunked and ends when the connection closes.
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {at}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.take(64 << 20).read_to_string(&mut answer)?;
@@ -303,38 +303,38 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
     Ok(body.to_owned())
 }
 
-/// What the server did during a run.
+/// The server's resource usage and activity during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Used {
-    /// Over this time, in seconds.
+    /// Length of the sampled interval in seconds.
     pub seconds: f64,
     /// CPU time of all its threads, in seconds.
     pub cpu_s: f64,
-    /// Of that, inside the kernel.
+    /// The part of `cpu_s` spent in the kernel.
     pub system_s: f64,
-    /// Share of the time that the CPUs it is confined to were busy, 0 to 1; `None` where it is not confined.
+    /// Utilization of the server's CPUs, from 0 to 1; `None` if the server is not pinned.
     #[serde(default)]
     pub cpus_busy: Option<f64>,
-    /// CPU time of its busiest thread name, in seconds: with one core, that core.
+    /// Name and CPU seconds of the busiest group of same-named threads; with one core, that core.
     pub busiest: Option<(String, f64)>,
     /// CPU time of all threads by name, in seconds.
     pub threads: BTreeMap<String, f64>,
-    /// Memory in RAM at the end, in bytes.
+    /// Resident set size at the end, in bytes.
     pub rss_bytes: u64,
-    /// Journal flushes that were synced.
+    /// Synced journal commits.
     pub syncs: f64,
-    /// Entries in them.
+    /// Entries written to the journal.
     pub entries: f64,
-    /// Bytes in them, padding included.
+    /// Bytes written to the journal, including padding.
     pub journal_bytes: f64,
-    /// Bytes that went on into segments.
+    /// Bytes flushed to segments.
     pub settled_bytes: f64,
-    /// Reads answered from memory, and from segments.
+    /// Reads served from memory and from segments.
     pub reads: (f64, f64),
 }
 
 impl Used {
-    /// Between two looks.
+    /// Returns the usage between two samples.
     #[must_use]
     pub fn between(before: &Look, after: &Look, seconds: f64) -> Self {
         let cpu = after.process.cpu.since(before.process.cpu);
@@ -368,13 +368,13 @@ impl Used {
         self.busiest.as_ref().map_or(0.0, |(_, used)| used / self.seconds.max(1e-9))
     }
 
-    /// How full what it runs on was, 0 to 1: its CPUs if it is confined to some, its busiest thread otherwise.
+    /// Returns the utilization, from 0 to 1, of the server's CPUs if it is pinned, otherwise of its busiest thread.
     #[must_use]
     pub fn fullness(&self) -> f64 {
         self.cpus_busy.unwrap_or_else(|| self.busiest_share())
     }
 
-    /// For people.
+    /// Returns a human-readable summary.
     #[must_use]
     pub fn describe(&self) -> String {
         let busiest = self.busiest.as_ref().map_or_else(String::new, |(name, _)| format!("{name} {:.0} %", self.busiest_share() * 100.0));

@@ -1,4 +1,4 @@
-//! Sizes, counts and durations as people type and read them.
+//! Parsing and formatting of sizes, counts and durations.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|_| format!("`{text}` is no time span; try 10s, 500ms or 2m"))
 }
 
-/// Nanoseconds, in the unit that reads best.
+/// Formats nanoseconds in the most readable unit.
 #[must_use]
 pub fn show_ns(ns: f64) -> String {
     if ns < 1e3 {
@@ -62,7 +62,7 @@ pub fn show_ns(ns: f64) -> String {
     }
 }
 
-/// A rate in bytes per second, in decimal units as disks and networks have them.
+/// Formats bytes per second in decimal units, as is usual for disks and networks.
 #[must_use]
 pub fn show_rate(bytes_per_s: f64) -> String {
     if bytes_per_s >= 1e9 {
@@ -87,7 +87,7 @@ pub fn show_bytes(bytes: u64) -> String {
     format!("{} {}", three(value), UNITS[unit])
 }
 
-/// A count with thousands in groups, or shortened from ten million on.
+/// Formats a count with thousands separators, or in millions from ten million up.
 #[must_use]
 pub fn show_count(n: f64) -> String {
     if n >= 1e7 {
@@ -104,7 +104,7 @@ pub fn show_count(n: f64) -> String {
     out
 }
 
-/// Three significant digits, where there are so many behind the point.
+/// Formats a value with about three significant digits, keeping all integer digits.
 #[must_use]
 pub fn three(value: f64) -> String {
     if value == 0.0 || value >= 100.0 {

@@ -8,7 +8,7 @@ use millpond_batch::{
 use millpond_bench::batches::{Record, Shape};
 use std::hint::black_box;
 
-/// A batch of JSON events: `records` of `value_bytes` each.
+/// Returns the shape of a batch of `records` JSON events of `value_bytes` each.
 pub(crate) fn shape(records: usize, value_bytes: usize) -> Shape {
     Shape { records, ..Shape::single(value_bytes) }
 }
@@ -21,7 +21,7 @@ fn build(events: &[Record], compression: Compression) -> BytesMut {
     builder.build(None).unwrap()
 }
 
-/// The batch of a shape.
+/// Builds a batch of the given shape.
 pub(crate) fn batch(shape: &Shape, compression: Compression) -> BytesMut {
     build(&shape.batch(1), compression)
 }
@@ -56,7 +56,7 @@ pub(crate) fn benches(c: &mut Criterion) {
     validation(c);
 }
 
-/// What a produced batch costs before it is appended, beside its checksum alone.
+/// Measures the validation of a produced batch, with the checksum only as a baseline.
 fn validation(c: &mut Criterion) {
     let mut group = c.benchmark_group("validate");
     for (records, value_bytes) in [(1, 1000), (16, 1000), (160, 100), (1000, 1000)] {

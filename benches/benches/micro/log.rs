@@ -9,9 +9,9 @@ use millpond_runtime::{Cores, CoresConfig, GroupId, Offset, Rt, ring::RingRt};
 use std::{path::Path, time::Duration};
 
 const GROUP: GroupId = GroupId(1);
-/// What is loaded for reads.
+/// Bytes written before the read benchmarks.
 const LOAD_BYTES: usize = 64 << 20;
-/// One read.
+/// Bytes per read.
 const READ_BYTES: usize = 1 << 20;
 
 fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(dir: &Path, run: impl Fn(RingRt) -> F + Clone + Send + 'static) -> T {
@@ -41,7 +41,7 @@ async fn append(log: &Log<RingRt>, ready: &BytesMut, header: &Header) -> Lsn {
     }
 }
 
-/// `times` times: so many appends, then their sync. How long it took.
+/// Times `times` repetitions of `count` appends followed by one sync.
 async fn commits(rt: RingRt, dir: &Path, times: u64, count: usize, ready: BytesMut) -> Duration {
     let log = open(&rt, dir, 256 << 20).await;
     let header = check(&ready).unwrap();
@@ -58,7 +58,7 @@ async fn commits(rt: RingRt, dir: &Path, times: u64, count: usize, ready: BytesM
     Duration::from_nanos(took)
 }
 
-/// Fills a log and lets all of it be settled.
+/// Fills a log and closes it, so that its entries are flushed to segments.
 async fn fill(rt: RingRt, dir: &Path, ready: BytesMut) {
     let log = open(&rt, dir, 16 << 20).await;
     let header = check(&ready).unwrap();
@@ -70,8 +70,9 @@ async fn fill(rt: RingRt, dir: &Path, ready: BytesMut) {
     log.close().await;
 }
 
-/// `times` reads of 1 MiB, over and over. How long they took, and how many were answered from memory. With `warm` they are of what
-/// was just appended, else of the older half of the log, which a log that was just opened has in segments only.
+/// Performs `times` reads of 1 MiB and returns the elapsed time and the number served from memory.
+///
+/// With `warm`, reads freshly appended data. Otherwise reads the older half of the log, which is only in segments after opening.
 async fn reads(rt: RingRt, dir: &Path, times: u64, warm: bool) -> (Duration, u64) {
     let log = open(&rt, dir, 256 << 20).await;
     let old = Offset(log.state(GROUP).unwrap().high_watermark.0 / 2);
@@ -87,7 +88,7 @@ async fn reads(rt: RingRt, dir: &Path, times: u64, warm: bool) -> (Duration, u64
     } else {
         (Offset(0), old)
     };
-    // The first read opens files and rebuilds the index of the segment that still grows.
+    // The first read opens files and rebuilds the index of the active segment.
     log.read(GROUP, start, ReadLimits { bytes_max: READ_BYTES, end }).await.unwrap();
     let before = log.stats().reads_tail;
     let mut from = start;

@@ -1,4 +1,4 @@
-//! A hop over the mesh: a message through a mailbox to another core, and back.
+//! Mesh round trips: a message through a mailbox to another core and back.
 
 use criterion::{Criterion, Throughput};
 use millpond_runtime::{
@@ -11,13 +11,13 @@ use std::{
     time::Duration,
 };
 
-/// Messages in a mailbox at most.
+/// Mailbox capacity in messages.
 const CAPACITY: usize = 1024;
 
-/// What a core gets to talk with.
+/// The sender and receiver of each core.
 type Ends = Arc<Mutex<Vec<Option<(Sender<u64>, Receiver<u64>)>>>>;
 
-/// Core 0 keeps `window` messages under way, `times` in all; core 1 sends each back. How long it took.
+/// Times `times` round trips: core 0 keeps `window` messages in flight and core 1 echoes them.
 async fn side(rt: RingRt, ends: Ends, times: u64, window: u64) -> Duration {
     let (to, mut from) = ends.lock().unwrap()[usize::from(rt.core().0)].take().unwrap();
     if rt.core().0 == 1 {

@@ -1,4 +1,4 @@
-//! What the comparison with another system takes on the command line.
+//! Command-line arguments of `millpond bench compare`.
 
 use super::OutArgs;
 use crate::units;
@@ -10,21 +10,21 @@ use std::{path::PathBuf, time::Duration};
 pub enum Rival {
     /// Apache Kafka: with a sync before each ack, and at its defaults.
     Kafka,
-    /// NATS with JetStream: the same two, each system under a client of its own.
+    /// NATS with JetStream: the same two modes, each system with its own client.
     Nats,
 }
 
-/// A client that puts load on the systems, the same on each of them.
+/// A client library that generates the same load on each system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Client {
-    /// The system's own, in Java.
+    /// The other system's official Java client.
     Java,
-    /// librdkafka, below Confluent's client for Python.
+    /// librdkafka, through Confluent's Python client.
     Librdkafka,
 }
 
 impl Client {
-    /// As the command line has it.
+    /// Returns the name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -34,7 +34,7 @@ impl Client {
     }
 }
 
-/// The comparison.
+/// Arguments of the comparison with another system.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Needs a JDK (17 or newer) and Maven; librdkafka also needs Python with venv, and
@@ -95,7 +95,7 @@ pub struct CompareArgs {
     /// Program to start as the server [default: this one]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// Where the results go.
+    /// Output options.
     #[command(flatten)]
     pub out: OutArgs,
 }

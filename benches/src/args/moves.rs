@@ -1,4 +1,4 @@
-//! What the benches of clusters that change, and of many groups, take on the command line.
+//! Command-line arguments of `millpond bench moves` and `millpond bench groups`.
 
 use super::{AcksArg, Codec, Distribution, Payload, WorkArgs};
 use crate::units;
@@ -10,15 +10,15 @@ use std::{path::PathBuf, time::Duration};
 pub enum Move {
     /// Each node in turn is drained, stopped and started again.
     Drain,
-    /// Two nodes join, and the load is spread.
+    /// Two nodes join and the cluster is rebalanced.
     Grow,
     /// A node is killed and its disk lost; a new one takes its place.
     Replace,
-    /// A node is taken out.
+    /// A node is removed.
     Decommission,
 }
 
-/// The test of moves.
+/// Arguments of the cluster reconfiguration benchmark.
 #[derive(Args, Clone, Debug)]
 pub struct MovesArgs {
     /// Scenarios to run: drain, grow, replace, decommission [default: all]
@@ -59,13 +59,13 @@ pub struct MovesArgs {
 /// A part of `millpond bench groups`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Many {
-    /// The same load on many partitions and on few, in turns.
+    /// The same load, alternating between many partitions and few.
     Active,
-    /// A node of a cluster with many groups at rest is killed and started again.
+    /// A node of a cluster with many quiescent groups is killed and restarted.
     Storm,
 }
 
-/// The test of many groups.
+/// Arguments of the benchmark with many Raft groups.
 #[derive(Args, Clone, Debug)]
 pub struct GroupsArgs {
     /// Parts to run: active, storm [default: both]
@@ -116,7 +116,7 @@ pub struct GroupsArgs {
 }
 
 impl GroupsArgs {
-    /// The load, on partitions that are named elsewhere.
+    /// Returns the workload options. The caller selects the partitions separately.
     #[must_use]
     pub fn work(&self) -> WorkArgs {
         WorkArgs {

@@ -14,13 +14,13 @@ struct Demo {
 }
 
 #[test]
-fn the_command_lines_are_sound() {
+fn clap_definitions_are_valid() {
     Cli::command().debug_assert();
     Demo::command().debug_assert();
 }
 
 #[test]
-fn a_rate_is_a_number_or_a_share() {
+fn rate_parses_as_number_or_percentage() {
     assert_eq!("20k".parse(), Ok(Rate::PerSecond(20_000.0)));
     assert_eq!("70%".parse(), Ok(Rate::OfMax(0.7)));
     for wrong in ["0", "0%", "-5", "x", "%", "1000%"] {
@@ -37,7 +37,7 @@ fn steps_are_separated_by_commas() {
 }
 
 #[test]
-fn a_comparison_is_asked_for_as_a_command_or_as_a_flag() {
+fn compare_parses_as_subcommand_or_flag() {
     for line in [["bench", "compare", "kafka"], ["bench", "--compare", "kafka"]] {
         let cli = Cli::try_parse_from(line.iter().chain(&["--rounds", "1"])).map_err(|e| e.to_string());
         let Scenario::Compare(args) = cli.expect("a valid command line").bench.scenario else { panic!("asked for a comparison") };

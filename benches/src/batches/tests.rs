@@ -5,7 +5,7 @@ fn shape() -> Shape {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_batches_and_another_number_others() {
+fn batches_are_determined_by_seed_and_number() {
     let shape = shape();
     assert_eq!(shape.batch(1), shape.batch(1));
     assert_ne!(shape.batch(1), shape.batch(2));
@@ -13,7 +13,7 @@ fn the_same_seed_makes_the_same_batches_and_another_number_others() {
 }
 
 #[test]
-fn every_record_has_the_size_and_the_key_that_was_asked_for() {
+fn records_have_requested_size_and_key() {
     for payload in [Payload::Realistic, Payload::Incompressible, Payload::Compressible] {
         for record in (Shape { payload, ..shape() }).batch(7) {
             assert_eq!(record.value.len(), 1000);
@@ -24,7 +24,7 @@ fn every_record_has_the_size_and_the_key_that_was_asked_for() {
 }
 
 #[test]
-fn a_picker_keeps_below_its_bound_and_to_its_distribution() {
+fn picker_respects_bound_and_distribution() {
     let count = |distribution| {
         let mut picker = Picker::new(10, distribution, 1);
         let mut counts = [0_u32; 10];

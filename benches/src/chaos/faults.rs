@@ -1,6 +1,6 @@
-//! What happens to a cluster and when: a plan out of the seed, pure.
+//! Generates the fault schedule of a round as a pure function of the seed.
 //!
-//! Mostly one thing at a time, sometimes two, never two to the same node. All of it is over when the plan is.
+//! Usually one fault is active, sometimes two, never two on the same node. All faults end before the round does.
 
 use rand::{Rng, rngs::SmallRng};
 use serde::Serialize;
@@ -9,9 +9,9 @@ use std::{fmt, ops::Range};
 /// Milliseconds from the beginning of a round.
 pub(super) type Ms = u32;
 
-/// Between one fault and the next on the same track.
+/// Gap between consecutive faults on the same track.
 const GAP: Range<Ms> = 200..2500;
-/// From the end of a kill to the next one, while the node recovers.
+/// Delay from a restart to a repeated kill, which hits the node during recovery.
 const RECOVERING: Range<Ms> = 0..400;
 
 /// A kind of fault.
@@ -22,20 +22,20 @@ pub(super) enum Kind {
     Kill,
     /// SIGSTOP, and SIGCONT at the end.
     Pause,
-    /// Nobody reaches it, and it reaches nobody.
+    /// The node is isolated from all nodes and clients.
     Cut,
-    /// What it sends to some gets lost; what they send arrives.
+    /// The node's packets to some destinations are dropped; the reverse direction works.
     OneWay,
-    /// It and another node do not reach each other; both reach all else.
+    /// Two nodes are partitioned from each other only.
     Pair,
-    /// What it sends and gets is slow.
+    /// The node's link is throttled in both directions.
     Slow,
-    /// Its disk has no room.
+    /// The node's disk is full.
     Full,
 }
 
 impl Kind {
-    /// How long one lasts.
+    /// Returns the range of durations for this kind of fault.
     fn lasts(self) -> Range<Ms> {
         match self {
             Self::Kill => 0..3000,
@@ -46,7 +46,7 @@ impl Kind {
         }
     }
 
-    /// For people.
+    /// Returns a human-readable name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Kill => "killed",
@@ -60,7 +60,7 @@ impl Kind {
     }
 }
 
-/// To whom, where that matters.
+/// The destination affected by a network fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Towards {
     All,
@@ -93,7 +93,7 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
-    /// Whether it has to do with this node.
+    /// Returns whether the fault involves `node`.
     fn touches(&self, node: usize) -> bool {
         self.node == node || (self.kind == Kind::Pair && self.towards == Towards::Node(node))
     }
@@ -109,10 +109,10 @@ impl Fault {
     }
 }
 
-/// Faults of these kinds on so many nodes, in the order in which they begin, all over before `length`.
+/// Plans faults of the given kinds, sorted by start time and all ending before `length`.
 pub(super) fn plan(dice: &mut SmallRng, nodes: usize, kinds: &[Kind], length: Ms) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
-    // The second track has fewer of them, so that mostly one node at a time is in trouble.
+    // The second track has fewer faults, so that usually only one node is affected at a time.
     for share in [1.0, 0.3] {
         let mut at = dice.random_range(GAP);
         loop {

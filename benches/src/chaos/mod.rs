@@ -1,12 +1,10 @@
-//! A cluster of real processes under load while nodes die, stop, lose their links and fill their disks; then it is mended and everything that it
-//! acknowledged is looked for: `millpond bench chaos`.
+//! `millpond bench chaos`: injects faults into a cluster of real processes under load, then verifies everything the cluster acknowledged.
 //!
-//! A round: the workers of [`crate::crash`] load the cluster while the faults of a plan begin and end. When all are over, the workers come to rest,
-//! the cluster must become whole by itself, everything it holds is read and held against the ledger, and the replicas of each partition are
-//! compared with each other. After some rounds all nodes are killed at once (or stopped), started again, and all is checked once more; then
-//! the directory is left for a new one.
+//! In each round, the workers of [`crate::crash`] load the cluster while nodes are killed, paused, partitioned or run out of disk space. When all faults have ended, the cluster must become healthy unaided and the workers quiesce. All data is then read and checked against the ledger, and the replicas of each partition are compared. After a few rounds all nodes are killed at once (or stopped), restarted and checked again. The next trial uses a new directory.
 //!
-//! In reading order: [`faults`] what happens when · [`replicas`] whether all replicas hold the same · [`summary`] what is printed.
+//! - [`faults`]: the fault schedule
+//! - [`replicas`]: replica comparison
+//! - [`summary`]: the final report
 
 mod faults;
 pub(crate) mod replicas;
@@ -37,26 +35,28 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
-/// Faults go on for so long at a time.
+/// Duration of fault injection per round.
 const ROUND_MS: std::ops::Range<Ms> = 10_000..25_000;
-/// A round is not shorter, even if it is the last.
+/// Minimum duration of a round, including the last one.
 const ROUND_MS_MIN: Ms = 5_000;
-/// Rounds on one directory.
+/// Rounds per trial.
 const ERA_ROUNDS: std::ops::RangeInclusive<usize> = 2..=4;
-/// A cluster whose faults are over is whole again within this time.
+/// Time allowed for the cluster to become healthy after the last fault.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Workers whose cluster is mended come to rest within this time.
+/// Time allowed for the workers to quiesce once the cluster is healthy.
 const REST_TIMEOUT: Duration = Duration::from_secs(90);
-/// Reading everything takes no longer.
+/// Time allowed for reading back all data.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(240);
-/// A connection whose oldest request has waited so long is given up. Links are cut for longer.
+/// Age of the oldest request at which a connection is closed. Network faults can last longer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Producers wait for less than this after each burst: the faults are to be many, not the records.
+/// Maximum producer pause after each burst. The test aims for many faults, not many records.
 const PAUSE: Duration = Duration::from_millis(60);
-/// Refuse writes with less than this left; a small disk is full below it.
+/// Free space below which a server on a small disk rejects writes.
 const DISK_RESERVE: &str = "64MiB";
 
-/// Runs it. Its servers and their network are gone afterwards, however it ends; the directory stays if a check failed.
+/// Runs the chaos test.
+///
+/// The servers and their network are always removed. The directory is kept if a check failed.
 pub(crate) fn run(args: &ChaosArgs, common: &Common) -> Result<()> {
     ensure!(args.nodes >= 3, "a cluster that stands the loss of a node has three at least");
     ensure!(args.nodes <= 9, "more than nine nodes are too many for one machine");
@@ -105,7 +105,7 @@ async fn eras(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summary> {
     Ok(summary)
 }
 
-/// The rounds on one directory.
+/// Runs one trial: several rounds on the same directory.
 async fn era(args: &ChaosArgs, dir: &Path, dice: SmallRng, rounds: usize, length: u64, summary: &mut Summary, quiet: bool) -> Result<()> {
     let mut era = Era::begin(args, dir, dice, summary, quiet).await?;
     for _ in 0..rounds {
@@ -122,9 +122,9 @@ async fn era(args: &ChaosArgs, dir: &Path, dice: SmallRng, rounds: usize, length
     era.end(summary).await
 }
 
-/// See [`era`].
+/// State of a trial: several rounds on the same directory.
 struct Era {
-    /// Before the disks that its nodes live on.
+    /// Declared before `disks`, so that the nodes are dropped first.
     cluster: Cluster,
     disks: Vec<SmallDisk>,
     kinds: Vec<Kind>,
@@ -133,7 +133,7 @@ struct Era {
     auditor: Client,
     workers: Vec<Worker>,
     timeline: Timeline,
-    /// What of each node's log was looked at, in bytes.
+    /// Each node's log file and the number of bytes already scanned.
     logs: Vec<(PathBuf, u64)>,
 }
 
@@ -222,16 +222,16 @@ impl Era {
         };
         let rested = timeout(REST_TIMEOUT, resting).await;
         rested.map_err(|_| anyhow::anyhow!("not done {REST_TIMEOUT:?} after all was mended: {}", names.join(", ")))??;
-        // Whoever comes to rest first must not decide who rolls which dice.
+        // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
         self.check(summary).await
     }
 
-    /// Lets the faults of a plan begin and end.
+    /// Injects and clears the faults of `plan` on schedule.
     async fn suffer(&mut self, plan: &[Fault], length: Ms, summary: &mut Summary) -> Result<()> {
         let began = tokio::time::Instant::now();
         let mut events: Vec<(Ms, bool, &Fault)> = plan.iter().flat_map(|f| [(f.begin, true, f), (f.end, false, f)]).collect();
-        // Of the same moment, a beginning first: a fault may last no time at all.
+        // At equal times, starts sort before ends: a fault may have zero duration.
         events.sort_by_key(|(at, begins, _)| (*at, !begins));
         for (at, begins, fault) in events {
             sleep_until(began + Duration::from_millis(at.into())).await;
@@ -285,7 +285,7 @@ impl Era {
         self.cluster.net().context("the plan has faults of links, and there is no network for them")
     }
 
-    /// The ways from a node to another one, or to clients, that a fault shuts.
+    /// Returns the `(from, to)` routes that a fault blocks; `None` stands for the clients.
     fn paths(&self, fault: &Fault) -> Vec<(usize, Option<usize>)> {
         let node = fault.node;
         match (fault.kind, fault.towards) {
@@ -298,7 +298,7 @@ impl Era {
         }
     }
 
-    /// Everything that must hold when nobody works.
+    /// Checks all invariants while the workers are quiescent.
     async fn check(&mut self, summary: &mut Summary) -> Result<()> {
         timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the check did not end")??;
         self.cluster.look().await?;
@@ -315,7 +315,7 @@ impl Era {
         self.timeline.say("checked")
     }
 
-    /// A server that panics has a bug, even if all is there.
+    /// Scans the server logs for panics and errors, which are bugs even if no data was lost.
     fn look_into_logs(&mut self) -> Result<()> {
         for (log, read) in &mut self.logs {
             let mut file = File::open(&*log).context("opening a server's log")?;
@@ -332,8 +332,7 @@ impl Era {
         Ok(())
     }
 
-    /// Ends all nodes at once, as a power failure would or politely; starts them again and checks all once more; stops them, which
-    /// must end well.
+    /// Kills or gracefully stops all nodes, restarts them and checks again. The final shutdown must be clean.
     async fn end(mut self, summary: &mut Summary) -> Result<()> {
         if self.dice.random_bool(0.7) {
             self.timeline.say("all nodes are killed")?;

@@ -1,7 +1,6 @@
-//! Whether all replicas hold the same: each node is asked for what it has of each partition, and batch is held against batch.
+//! Checks that all replicas are identical by fetching each partition from each node and comparing the batches.
 //!
-//! A replica that does not lead answers when it is asked as *any* replica, up to where it knows that records are committed. A moment after the
-//! last record that is everything; so replicas are given a while to come to the same end, and differ if they do not.
+//! A follower serves an `any_replica` fetch up to the high watermark it knows, which reaches the end of the log shortly after the last write. Replicas therefore get some time to converge before a difference is reported.
 
 use crate::{
     cluster::health::metadata,
@@ -21,16 +20,16 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// Replicas that lag are given so long to catch up.
+/// Time allowed for lagging replicas to catch up.
 const CATCH_UP: Duration = Duration::from_secs(20);
-/// Bytes asked for at a time.
+/// Bytes per fetch.
 const FETCH_BYTES: u32 = 4 << 20;
-/// One answer takes no longer.
+/// Timeout of one response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Differences that are listed.
+/// Maximum number of differences listed.
 const LISTED_MAX: usize = 8;
 
-/// What a comparison has covered.
+/// Amount of data covered by a comparison.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Compared {
     pub(crate) partitions: u64,
@@ -39,24 +38,24 @@ pub(crate) struct Compared {
     pub(crate) bytes: u64,
 }
 
-/// What a replica holds of a partition.
+/// Digest of one replica's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Held {
     start: u64,
     end: u64,
-    /// By first offset: the last one, and a hash of all bytes.
+    /// Last offset and hash of each batch, keyed by base offset.
     batches: BTreeMap<u64, (u64, u64)>,
     bytes: u64,
 }
 
-/// One partition, and at which addresses each of its replicas may answer: any core of the node.
+/// A partition and, for each replica, the addresses of all cores of its node.
 struct Partition {
     topic: String,
     number: u32,
     replicas: Vec<(u64, Vec<String>)>,
 }
 
-/// The catalog. It holds the keys of users, so that only nodes may read it.
+/// The catalog topic. Only nodes may read it, because it holds user credentials.
 const CATALOG: &str = "__meta";
 
 /// Compares all replicas of all partitions of a cluster without writers, except those of the catalog.
@@ -91,7 +90,7 @@ async fn partitions(address: &str) -> Result<Vec<Partition>> {
     Ok(out)
 }
 
-/// Reads all replicas until they are the same, and says what they hold; or how they differ once they have had their time.
+/// Reads all replicas until they match and returns their digest, or fails with the differences.
 async fn same(partition: &Partition, conns: &mut BTreeMap<String, Conn>) -> Result<Held> {
     let until = Instant::now() + CATCH_UP;
     loop {
@@ -133,7 +132,7 @@ fn differ((a, held_a): (u64, &Held), (b, held_b): (u64, &Held)) -> Vec<String> {
     out
 }
 
-/// Everything that a node has of a partition.
+/// Reads a node's entire replica of a partition.
 async fn hold(partition: &Partition, addresses: &[String], conns: &mut BTreeMap<String, Conn>) -> Result<Held> {
     let mut refused = Vec::new();
     for address in addresses {
@@ -158,7 +157,7 @@ async fn read(partition: &Partition, conn: &mut Conn) -> Result<Held> {
     let mut next = 0;
     loop {
         let (found, batches) = fetch(partition, next, conn).await?;
-        // Its beginning may have been trimmed, at any time.
+        // The log start offset can advance at any time.
         if next < found.start_offset {
             next = found.start_offset;
             held = Held::default();
@@ -203,7 +202,7 @@ async fn fetch(partition: &Partition, offset: u64, conn: &mut Conn) -> Result<(m
     let reply: FetchReply = answer(&frame)?;
     let [found] = <[_; 1]>::try_from(reply.partitions).map_err(|all| anyhow::anyhow!("{} answers for one partition", all.len()))?;
     match &found.failure {
-        // It says where its log begins.
+        // The response carries the log start offset.
         Some(failure) if found.start_offset > offset => tracing::debug!(message = failure.message, "the beginning is gone"),
         Some(failure) => bail!("{}", describe(failure)),
         None => {}

@@ -1,4 +1,4 @@
-//! What the chaos test says at its end.
+//! Final report of the chaos test.
 
 use super::{faults::Kind, replicas::Compared};
 use crate::{
@@ -9,17 +9,17 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use std::{collections::BTreeMap, io::Write, time::Duration};
 
-/// Everything counted.
+/// Counters of a chaos test run.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Summary {
     seed: u64,
     pub(super) rounds: usize,
-    /// Load with faults, without what was checked in between.
+    /// Time under load with faults, excluding the checks.
     pub(super) load_ms: u64,
     faults: BTreeMap<Kind, u64>,
     pub(super) killed_all: u64,
     pub(super) stopped_all: u64,
-    /// From the end of all faults until the cluster was whole.
+    /// Per round, the time from the end of all faults until the cluster was healthy.
     #[serde(skip)]
     pub(super) whole: Vec<Duration>,
     whole_p50_s: f64,
@@ -29,7 +29,7 @@ pub(super) struct Summary {
     replicas_compared: u64,
     batches_compared: u64,
     bytes_compared: u64,
-    /// Why records were not delivered that need not be.
+    /// Tolerated delivery failures by reason.
     undelivered_why: BTreeMap<String, u64>,
     notes: Vec<String>,
     pub(super) seconds: f64,
@@ -44,33 +44,33 @@ impl Summary {
         *self.faults.entry(kind).or_default() += 1;
     }
 
-    /// What people should know about this run; said once.
+    /// Adds a note to the report, unless it is already there.
     pub(super) fn note(&mut self, what: &str) {
         if !self.notes.iter().any(|note| note == what) {
             self.notes.push(what.to_owned());
         }
     }
 
-    /// Adds what a comparison of replicas has covered.
+    /// Adds the counts of a replica comparison.
     pub(super) fn compared(&mut self, more: &Compared) {
         self.replicas_compared += more.replicas;
         self.batches_compared += more.batches;
         self.bytes_compared += more.bytes;
     }
 
-    /// Adds what the rounds on one directory have counted.
+    /// Adds the counts of one trial.
     pub(super) fn add(&mut self, more: &Ledger) {
         self.sums.add(more.sums);
         more.excuses.iter().for_each(|(why, count)| *self.undelivered_why.entry(why.clone()).or_default() += count);
     }
 
-    /// How far it is.
+    /// Returns a progress line.
     pub(super) fn so_far(&self) -> String {
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
         format!("round {}, {:.0} s of load: {}", self.rounds, self.load_ms as f64 / 1e3, faults.join(", "))
     }
 
-    /// To standard output.
+    /// Prints the report to standard output.
     pub(super) fn print(mut self, json: bool) -> Result<()> {
         self.whole.sort_unstable();
         let at =

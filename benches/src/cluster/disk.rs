@@ -1,4 +1,4 @@
-//! A small disk that can be filled: a file with a file system of its own, mounted where a node keeps its data.
+//! A small disk for disk-full faults: a loop-mounted ext4 image at a node's directory.
 
 use anyhow::{Context, Result, bail};
 use std::{
@@ -7,17 +7,17 @@ use std::{
     process::Command,
 };
 
-/// Its size. Only what is written takes room.
+/// Size of the sparse image file.
 const BYTES: u64 = 3 << 30;
 
-/// See the module. Unmounted with this; the file stays, as data should if something went wrong.
+/// A mounted disk image. Unmounted on drop; the image file is kept for debugging.
 #[derive(Debug)]
 pub(crate) struct SmallDisk {
     at: PathBuf,
 }
 
 impl SmallDisk {
-    /// Makes one beside `at`, which is made too, and mounts it there.
+    /// Creates an image next to `at`, creates the directory `at` and mounts the image there.
     pub(crate) fn new(at: &Path) -> Result<Self> {
         let image = at.with_extension("disk");
         let doing = || format!("making a small disk at {}; that needs root and loop devices", at.display());
@@ -33,12 +33,12 @@ impl SmallDisk {
         self.at.join("filler")
     }
 
-    /// Takes all the room that is left.
+    /// Allocates all remaining space.
     pub(crate) fn fill(&self) -> Result<()> {
         let path = self.filler();
         let mut file = File::create(&path).with_context(|| format!("making {}", path.display()))?;
         let mut bytes = BYTES;
-        // In ever smaller pieces, so that next to nothing is left.
+        // Halve the allocation size until almost no space is left.
         let mut length = 0;
         while bytes >= 4096 {
             match crate::sys::allocate(&mut file, length, bytes) {
@@ -50,7 +50,7 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space allocated by `fill`.
     pub(crate) fn empty(&self) -> Result<()> {
         fs::remove_file(self.filler()).context("giving back the room on a disk")
     }

@@ -1,4 +1,4 @@
-//! What the nodes of a cluster say of it, over bare frames.
+//! Cluster health checks over raw native protocol frames.
 
 use crate::system::native::conn::Conn;
 use anyhow::{Context, Result, bail};
@@ -6,14 +6,14 @@ use millpond_wire::messages::{DescribeCluster, DescribeClusterReply, Kind, Metad
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// Replicas that a partition has by default, if there are so many nodes.
+/// Default replication factor, given enough nodes.
 const REPLICAS: usize = 3;
-/// A node that is asked how it is answers within this time, even if it has to wait for others.
+/// Timeout of a health request, including the time the node waits for its peers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often it is asked.
+/// Interval between health checks.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits until each node says that all nodes are up, that someone leads every partition, and that no replica is missing or behind.
+/// Waits until each node reports that all nodes are up, every partition has a leader and no replica is missing or behind.
 pub(crate) async fn whole(addresses: &[String], within: Duration) -> Result<()> {
     let until = Instant::now() + within;
     loop {
@@ -36,7 +36,7 @@ pub(crate) async fn whole(addresses: &[String], within: Duration) -> Result<()> 
     }
 }
 
-/// What a node says is missing of a cluster of so many.
+/// Returns the first health problem that a node reports for a cluster of `nodes` nodes.
 pub(crate) async fn missing_at(address: &str, nodes: usize) -> Result<Option<String>> {
     let mut conn = Conn::open(address).await?;
     let cluster: DescribeClusterReply = conn.ask(Kind::DescribeCluster, &DescribeCluster {}).await?;
@@ -44,7 +44,7 @@ pub(crate) async fn missing_at(address: &str, nodes: usize) -> Result<Option<Str
     Ok(missing(&cluster, &metadata, nodes))
 }
 
-/// Where all topics live, those that the system keeps for itself too.
+/// Fetches the metadata of all topics, including internal ones.
 pub(crate) async fn metadata(conn: &mut Conn) -> Result<MetadataReply> {
     conn.ask(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() })
         .await
@@ -69,7 +69,7 @@ fn missing(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usiz
     if nodes == 1 {
         return None;
     }
-    // A cluster that has just grown: what was there before is to have more replicas, which it is not behind with yet.
+    // Right after the cluster grows, existing topics still need more replicas but are not yet reported as under-replicated.
     let few = metadata.topics.iter().find(|topic| topic.partitions.iter().any(|p| p.replicas.len() < nodes.min(REPLICAS)));
     few.map(|topic| format!("{} has not got all its replicas", topic.name))
 }

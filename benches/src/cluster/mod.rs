@@ -1,8 +1,11 @@
-//! Several servers that make a cluster: processes of ours, each with a directory and an address that it keeps over its lives, on loopback
-//! or in network namespaces.
+//! A test cluster of child processes, on loopback or in network namespaces.
 //!
-//! In reading order: [`net`] the namespaces and what can be done to their links · [`disk`] disks that can be filled · [`health`] what a cluster
-//! says of itself · [`timeline`] what was done to it and when.
+//! Each node keeps its directory and address across restarts.
+//!
+//! - [`net`]: network namespaces and link faults
+//! - [`disk`]: small disks that can be filled
+//! - [`health`]: health checks
+//! - [`timeline`]: timestamped event log
 
 pub(crate) mod disk;
 pub(crate) mod health;
@@ -24,35 +27,35 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// The port of every node that has a network of its own.
+/// The port of every node that runs in its own network namespace.
 const PORT: u16 = 7400;
 
-/// How to start one.
+/// Configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterSpec {
-    /// The `millpond` program; this one if none is named.
+    /// The `millpond` executable; defaults to the current one.
     pub(crate) program: Option<PathBuf>,
     pub(crate) nodes: usize,
-    /// Cores of each node, as `millpond serve --cores` takes them; all, if nothing is said.
+    /// Value of `millpond serve --cores` for each node; defaults to all.
     pub(crate) cores: Option<String>,
-    /// Whether each core stays on its CPU.
+    /// Whether cores are pinned to CPUs.
     pub(crate) pin: bool,
-    /// Of each node, as `millpond serve --memory` takes it.
+    /// Value of `millpond serve --memory` for each node.
     pub(crate) memory: Option<String>,
-    /// Of each node, as `millpond serve --disk-reserve` takes it.
+    /// Value of `millpond serve --disk-reserve` for each node.
     pub(crate) disk_reserve: Option<String>,
 }
 
-/// See the module. Its processes end, and then its network goes, with this.
+/// A running test cluster. Dropping it kills its processes and then removes its network.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// Of which each further node is.
+    /// Configuration for nodes added later.
     spec: ClusterSpec,
     dir: PathBuf,
-    /// Nodes that there ever were: their directories are numbered.
+    /// Number of nodes ever created, used to number their directories.
     born: usize,
     members: Vec<Member>,
-    /// After the members: namespaces go when nobody lives in them.
+    /// Declared after `members`, so that the processes exit before their namespaces are removed.
     net: Option<Net>,
 }
 
@@ -65,13 +68,15 @@ struct Member {
 #[derive(Debug)]
 enum State {
     Down,
-    /// It was started and does not say yet that it serves.
+    /// Spawned, but has not reported readiness yet.
     Starting(JoinHandle<Result<Node>>),
     Up(Box<Node>),
 }
 
 impl Cluster {
-    /// Starts the nodes below `dir`, one after the other, and waits until they serve: not until the cluster is whole.
+    /// Starts the nodes under `dir` one by one and waits until they are ready.
+    ///
+    /// Does not wait for the cluster to become healthy.
     pub(crate) async fn start(spec: &ClusterSpec, dir: &Path, net: Option<Net>) -> Result<Self> {
         let mut cluster = Self { spec: spec.clone(), dir: dir.to_owned(), born: 0, members: Vec::new(), net };
         for _ in 0..spec.nodes {
@@ -80,7 +85,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one more node, and waits until it serves: as a part of the cluster, unless it is the first.
+    /// Starts another node and waits until it is ready. Every node but the first joins the cluster.
     pub(crate) async fn add(&mut self) -> Result<()> {
         let number = self.born;
         let name = format!("node-{}", number + 1);
@@ -99,13 +104,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node of a number is down for good, and its disk lost: starts one with an empty directory in its place, and waits until it serves.
+    /// Replaces a dead node with one that has an empty data directory, and waits until it is ready.
     pub(crate) async fn replace(&mut self, number: usize, id: u64) -> Result<()> {
         let others = self.members.iter().enumerate().filter(|(other, _)| *other != number);
         let join = others.map(|(_, member)| member.spec.listen.to_string()).collect();
         let member = &mut self.members[number];
         ensure!(matches!(member.state, State::Down), "a node that is up cannot be replaced");
-        // A disk that is lost is not emptied: that would be work for the disk that all nodes of a test share.
+        // Rename instead of deleting, which would load the disk that all nodes of the test share.
         let data = member.spec.data();
         let aside = data.with_extension("lost");
         fs::rename(&data, &aside).with_context(|| format!("moving {} to {}", data.display(), aside.display()))?;
@@ -115,7 +120,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node politely, and waits until it has.
+    /// Stops a node gracefully and waits for it to exit.
     pub(crate) async fn stop_one(&mut self, number: usize) -> Result<()> {
         match mem::replace(&mut self.members[number].state, State::Down) {
             State::Up(node) => (*node).stop().await,
@@ -123,43 +128,43 @@ impl Cluster {
         }
     }
 
-    /// Counts a node that is down for good no longer: those behind it move up.
+    /// Removes a permanently stopped node from the member list, renumbering the nodes after it.
     pub(crate) fn forget(&mut self, number: usize) {
         self.members.remove(number);
     }
 
-    /// By which ids the cluster knows its nodes; none of one that is down.
+    /// Returns the id of each node, or `None` for a node that is not up.
     pub(crate) fn ids(&self) -> Vec<Option<u64>> {
         self.members.iter().map(|member| if let State::Up(node) = &member.state { Some(node.id) } else { None }).collect()
     }
 
-    /// Where those listen that serve.
+    /// Returns the addresses of the nodes that are up.
     pub(crate) fn serving(&self) -> Vec<String> {
         let up = self.members.iter().filter(|member| matches!(member.state, State::Up(_)));
         up.map(|member| member.spec.listen.to_string()).collect()
     }
 
-    /// The processes of those that serve.
+    /// Returns the process ids of the nodes that are up.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|member| if let State::Up(node) = &member.state { node.pid().ok() } else { None }).collect()
     }
 
-    /// Where its nodes listen, in order.
+    /// Returns the addresses of all nodes, in order.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.spec.listen.to_string()).collect()
     }
 
-    /// What its nodes say.
+    /// Returns the paths of the nodes' log files.
     pub(crate) fn logs(&self) -> Vec<PathBuf> {
         self.members.iter().map(|member| member.spec.log()).collect()
     }
 
-    /// Its network, if it has one of its own.
+    /// Returns the cluster's virtual network, if any.
     pub(crate) fn net(&self) -> Option<&Net> {
         self.net.as_ref()
     }
 
-    /// Ends a node as a crash would (SIGKILL), wherever it is, and waits until it is gone.
+    /// Kills a running or starting node with SIGKILL and waits for it to exit.
     pub(crate) async fn kill(&mut self, number: usize) -> Result<()> {
         match mem::replace(&mut self.members[number].state, State::Down) {
             State::Down => Ok(()),
@@ -168,7 +173,7 @@ impl Cluster {
                 launch.abort();
                 match launch.await {
                     Ok(Ok(node)) => node.kill(),
-                    // It ends with what was aborted.
+                    // Dropping the aborted task kills the process.
                     Err(error) if error.is_cancelled() => Ok(()),
                     Ok(Err(error)) => Err(error),
                     Err(error) => Err(error).context("starting a node"),
@@ -177,7 +182,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a node that is down, and does not wait until it serves.
+    /// Starts a node that is down, without waiting for readiness.
     pub(crate) fn launch(&mut self, number: usize) -> Result<()> {
         let member = &mut self.members[number];
         if let State::Down = member.state {
@@ -186,19 +191,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node in its tracks, if it serves. Whether it did.
+    /// Pauses a node with SIGSTOP. Returns `false` if the node is not up.
     pub(crate) fn pause(&self, number: usize) -> Result<bool> {
         let State::Up(node) = &self.members[number].state else { return Ok(false) };
         node.pause().map(|()| true)
     }
 
-    /// Lets it go on.
+    /// Resumes a paused node.
     pub(crate) fn resume(&self, number: usize) -> Result<()> {
         let State::Up(node) = &self.members[number].state else { return Ok(()) };
         node.resume()
     }
 
-    /// Takes in which of the nodes that were started serve by now, and fails if one has ended by itself.
+    /// Marks nodes that have finished starting as up, and fails if a node has exited unexpectedly.
     pub(crate) async fn look(&mut self) -> Result<()> {
         for member in &mut self.members {
             let ready = matches!(&member.state, State::Starting(launch) if launch.is_finished());
@@ -214,7 +219,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts what is down, and waits until all nodes serve.
+    /// Starts all nodes that are down and waits until every node is ready.
     pub(crate) async fn up(&mut self) -> Result<()> {
         for number in 0..self.members.len() {
             self.launch(number)?;
@@ -225,7 +230,7 @@ impl Cluster {
         self.look().await
     }
 
-    /// Asks all nodes to stop, all at once, and waits until they have.
+    /// Stops all nodes gracefully and concurrently, and waits for them to exit.
     pub(crate) async fn stop(&mut self) -> Result<()> {
         self.up().await?;
         let mut stopping = Vec::new();
@@ -240,13 +245,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Which of its nodes leads each partition of a topic, by number.
+    /// Returns the member index of the leader of each partition of `topic`.
     pub(crate) async fn leaders(&self, topic: &str) -> Result<Vec<usize>> {
         let reply = health::metadata(&mut Native::new(&self.serving()).any().await?).await?;
         let info = reply.topics.iter().find(|info| info.name == topic).with_context(|| format!("there is no topic {topic}"))?;
         let leader = |partition: &PartitionInfo| {
             let endpoint = reply.endpoints.get(partition.endpoint as usize).context("metadata names an endpoint that it lacks")?;
-            // Each core has a port of its own, above the one of all.
+            // Each core has its own port, above the node's shared port.
             let port = endpoint.port.checked_sub(1 + endpoint.core).context("metadata names a port that cannot be")?;
             let address = format!("{}:{port}", endpoint.host);
             self.addresses().iter().position(|own| *own == address).with_context(|| format!("{address} is none of ours"))
@@ -254,7 +259,7 @@ impl Cluster {
         info.partitions.iter().map(leader).collect()
     }
 
-    /// Waits until every node says that the cluster is whole; how long that took. All nodes must serve.
+    /// Waits until every node reports a healthy cluster and returns the elapsed time. All nodes must be up.
     pub(crate) async fn whole(&self, within: Duration) -> Result<Duration> {
         let began = Instant::now();
         health::whole(&self.addresses(), within).await?;
@@ -263,7 +268,7 @@ impl Cluster {
 }
 
 impl Member {
-    /// Waits until it serves, if it was started.
+    /// Waits until a starting node is ready.
     async fn settle(&mut self) -> Result<()> {
         if let State::Starting(launch) = &mut self.state {
             let node = launch.await.context("starting a node")?;

@@ -1,43 +1,41 @@
-//! A network for nodes that live on one machine: a namespace for each, and a bridge between them and us.
+//! A virtual network on one machine: one namespace per node, bridged to the host.
 //!
 //! ```text
 //!   us ── mpXXXXb (bridge, 198.18.N.1) ─┬─ mpXXXXv0 ── eth0 (198.18.N.10) in namespace mpXXXXn0
 //!                                       ├─ mpXXXXv1 ── eth0 (198.18.N.11) in namespace mpXXXXn1 ...
 //! ```
 //!
-//! `XXXX` is our pid in hexadecimal, so that runs do not meet. Who has which hardware address is fixed from the beginning, so that
-//! one direction of a path can be cut without a packet filter: what a namespace sends to a neighbour is then addressed to nobody.
-//! Everything is done with `ip` and `tc`, needs to be root, and goes with [`Net`].
+//! `XXXX` is the harness's pid in hexadecimal, so concurrent runs do not collide. Neighbour entries are static, which allows one direction of a route to be blocked without a packet filter: the sender's entry is pointed at an unused MAC address. Setup uses `ip` and `tc` and requires root. Dropping [`Net`] removes everything.
 
 use anyhow::{Context, Result, bail};
 use std::{net::Ipv4Addr, process::Command};
 
-/// Addresses for tests of networks (RFC 2544): nobody is there.
+/// Candidate subnets `198.18.N.0/24`, from the range reserved for benchmarks (RFC 2544).
 const SUBNETS: std::ops::Range<u8> = 0..64;
-/// The hardware address that nobody has.
+/// A MAC address that no interface has.
 const NOBODY: &str = "02:4d:50:ff:ff:ff";
-/// What is left of a slow link: a megabyte in two seconds, and up to 300 ms in a queue.
+/// `tc` parameters of a throttled link: 4 Mbit/s, with up to 300 ms of queueing.
 const SLOW: &str = "root tbf rate 4mbit burst 16kb latency 300ms";
 
-/// See the module.
+/// The network namespaces of a cluster and the bridge that connects them.
 #[derive(Debug)]
 pub(crate) struct Net {
-    /// What the names of all that belongs to it begin with.
+    /// Prefix of all interface and namespace names.
     tag: String,
     subnet: u8,
     nodes: usize,
-    /// Whether this kernel can make links slow.
+    /// Whether the kernel supports throttling links.
     can_slow: bool,
 }
 
 impl Net {
-    /// Makes a network for so many nodes.
+    /// Creates a network for `nodes` nodes.
     pub(crate) fn new(nodes: usize) -> Result<Self> {
         let taken = ip("-o -4 addr").context("looking at the network; is there `ip`, of iproute2?")?;
         let free = |subnet: &u8| !taken.contains(&format!(" 198.18.{subnet}."));
         let subnet = SUBNETS.into_iter().find(free).context("all networks that could be used are taken")?;
         let mut net = Self { tag: format!("mp{:x}", std::process::id()), subnet, nodes, can_slow: false };
-        // If it fails in the middle, dropping it takes away what is there.
+        // After a partial failure, `Drop` removes what was created.
         net.make().context("making network namespaces; that needs root, and is not needed with --no-netns")?;
         net.can_slow = net.slow(0).is_ok();
         if net.can_slow {
@@ -88,27 +86,27 @@ impl Net {
         Ipv4Addr::new(198, 18, self.subnet, 10 + node as u8)
     }
 
-    /// Whether links can be made slow here.
+    /// Returns whether the kernel supports throttling links.
     pub(crate) fn can_slow(&self) -> bool {
         self.can_slow
     }
 
-    /// Nothing goes to a node or comes from it, and nobody is told.
+    /// Silently drops all traffic to and from a node.
     pub(crate) fn cut(&self, node: usize) -> Result<()> {
         ip(&format!("link set {} down", self.link(node))).map(drop)
     }
 
-    /// It can be reached again.
+    /// Reconnects an isolated node.
     pub(crate) fn mend(&self, node: usize) -> Result<()> {
         ip(&format!("link set {} up", self.link(node))).map(drop)
     }
 
-    /// What a node sends to another one, or to clients where none is named, gets lost.
+    /// Drops packets from node `from` to node `to`, or to the clients if `to` is `None`.
     pub(crate) fn shut(&self, from: usize, to: Option<usize>) -> Result<()> {
         self.neighbour(from, to, NOBODY)
     }
 
-    /// It arrives again.
+    /// Restores a blocked route.
     pub(crate) fn open(&self, from: usize, to: Option<usize>) -> Result<()> {
         self.neighbour(from, to, &mac(to))
     }
@@ -118,13 +116,13 @@ impl Net {
         ip(&format!("-n {} neigh replace {address} lladdr {mac} dev eth0 nud permanent", self.namespace(from))).map(drop)
     }
 
-    /// What a node sends and gets is slow.
+    /// Throttles a node's link in both directions.
     pub(crate) fn slow(&self, node: usize) -> Result<()> {
         run("tc", &format!("qdisc replace dev {} {SLOW}", self.link(node)))?;
         run("tc", &format!("-n {} qdisc replace dev eth0 {SLOW}", self.namespace(node))).map(drop)
     }
 
-    /// It is as fast as it was.
+    /// Removes the throttle from a node's link.
     pub(crate) fn quicken(&self, node: usize) -> Result<()> {
         run("tc", &format!("qdisc del dev {} root", self.link(node)))?;
         run("tc", &format!("-n {} qdisc del dev eth0 root", self.namespace(node))).map(drop)
@@ -134,7 +132,7 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for node in 0..self.nodes {
-            // Links go with the namespaces that their other ends live in. What was not made cannot be taken away.
+            // Errors are ignored: a link disappears with its peer's namespace, and either may never have been created.
             let _ = ip(&format!("link del {}", self.link(node)));
             let _ = ip(&format!("netns del {}", self.namespace(node)));
         }

@@ -1,20 +1,20 @@
-//! What was done to a cluster, and seen of it, and when: beside the logs of its nodes and with the same clock.
+//! A log of test actions and observations, stored next to the node logs and using the same clock.
 
 use anyhow::{Context, Result};
 use std::{fs::File, io::Write, path::Path};
 
-/// See the module.
+/// A file of timestamped test events.
 #[derive(Debug)]
 pub(crate) struct Timeline(File);
 
 impl Timeline {
-    /// One in this directory.
+    /// Creates the timeline file in `dir`.
     pub(crate) fn new(dir: &Path) -> Result<Self> {
         let path = dir.join("timeline");
         File::create(&path).map(Self).with_context(|| format!("making {}", path.display()))
     }
 
-    /// Something is done, or seen.
+    /// Appends an event with the current time.
     pub(crate) fn say(&self, what: &str) -> Result<()> {
         (&self.0).write_all(format!("{:.6} {what}\n", jiff::Timestamp::now()).as_bytes()).context("writing the timeline")
     }

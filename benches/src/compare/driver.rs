@@ -1,7 +1,6 @@
-//! A program that puts load on a system: which one, what it is asked for, and what it says of it.
+//! Runs an external load generator and parses its output.
 //!
-//! It writes lines: `measuring` when its window begins, `measured` when that ends, and then one JSON object ([`Said`]). The processes of
-//! the system and of the program itself are looked at when the marks come. Other lines are remarks.
+//! The program prints `measuring` at the start of its measurement window, `measured` at the end, and then one JSON object (`DriverReport`). Resource usage of the server and of the program is sampled at both markers. Other lines are ignored.
 
 use super::{
     system::{Running, Topic},
@@ -26,70 +25,70 @@ use tokio::{
     time::timeout,
 };
 
-/// A program may take so long beside what it is asked for: to start, to connect, and to wait for the last acks.
+/// Time allowed beyond the requested duration, for startup, connecting and the last acks.
 const BESIDE: Duration = Duration::from_secs(420);
-/// What the JVM of a client gets: enough for its buffer of 32 MiB, and never more.
+/// Fixed heap size of a client JVM, enough for its 32 MiB buffer.
 const JVM: [&str; 2] = ["-Xms512m", "-Xmx512m"];
-/// What clients in Java have in common.
+/// Source shared by the Java clients.
 const JAVA: &str = include_str!("clients/Load.java");
 const PYTHON: &str = include_str!("clients/load.py");
-/// The one for Kafka, by its class.
+/// Class name and source of the Kafka load generator.
 pub(super) const KAFKA: (&str, &str) = ("KafkaLoad", include_str!("clients/KafkaLoad.java"));
-/// And the one for NATS.
+/// Class name and source of the NATS load generator.
 pub(super) const NATS: (&str, &str) = ("NatsLoad", include_str!("clients/NatsLoad.java"));
 
-/// Which program, and under what name those of several systems are compared.
+/// A load generator and the name under which its results are compared across systems.
 #[derive(Clone, Debug)]
 pub(super) struct Driver {
     pub(super) name: &'static str,
     pub(super) program: Program,
 }
 
-/// How it is run.
+/// The runtime and source of a load generator.
 #[derive(Clone, Debug)]
 pub(super) enum Program {
-    /// By Java, with these jars: a class, and its source.
+    /// A Java program: its jars, class name and source.
     Java(Jars, (&'static str, &'static str)),
-    /// By this Python, which has librdkafka.
+    /// A Python interpreter with librdkafka installed.
     Python(PathBuf),
 }
 
-/// What is asked for.
+/// Parameters of one load run.
 #[derive(Clone, Debug)]
 pub(super) struct Load {
     pub(super) topic: Topic,
-    /// Records per second; `None` for as fast as it goes.
+    /// Records per second; `None` for full speed.
     pub(super) rate: Option<usize>,
-    /// How long the client waits for more records; `None` for what it does by default.
+    /// Producer linger time; `None` for the client's default.
     pub(super) linger: Option<Duration>,
     pub(super) record_bytes: usize,
-    /// Values of that size, one after the other.
+    /// File of concatenated values of `record_bytes` each.
     pub(super) values: PathBuf,
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
-    /// CPUs that it is confined to; none for all.
+    /// CPU affinity; empty for all CPUs.
     pub(super) cpus: Vec<usize>,
 }
 
-/// What a program says at its end.
+/// The final JSON report of a load generator.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(super) struct Said {
-    /// Its client, and the version of that.
+    /// Name and version of the client library.
     pub(super) client: String,
-    /// How that was set up.
+    /// Client settings.
     pub(super) on: Vec<(String, String)>,
-    /// How long the window was.
+    /// Length of the measurement window.
     pub(super) seconds: f64,
-    /// Records that were acknowledged in it.
+    /// Records acknowledged within the window.
     pub(super) records: u64,
-    /// Records that were refused or given up, in all.
+    /// Total records rejected or timed out.
     pub(super) failed: u64,
-    /// Records that no reader saw, in all.
+    /// Total records that no consumer received.
     pub(super) missing: u64,
     /// The last error.
     pub(super) error: String,
     pub(super) ack: Times,
-    /// Where it had a reader.
+    /// End-to-end latency, if the run had a consumer.
     pub(super) end_to_end: Option<Times>,
 }
 
@@ -102,19 +101,19 @@ pub(super) struct Times {
     pub(super) p999_ns: u64,
 }
 
-/// What came of a load.
+/// Result of a load run.
 #[derive(Clone, Debug)]
 pub(super) struct Measured {
     pub(super) said: Said,
-    /// What the system used in the window.
+    /// CPU time of the server within the window.
     pub(super) system_cpu: Cpu,
-    /// What the program used.
+    /// CPU time of the load generator within the window.
     pub(super) driver_cpu: Cpu,
     /// Memory of the system at the end of the window.
     pub(super) rss_bytes: u64,
 }
 
-/// A line of a program.
+/// A line of a load generator's output.
 #[derive(Clone, Debug, PartialEq)]
 enum Line {
     Begin,
@@ -137,7 +136,7 @@ impl Line {
 }
 
 impl Said {
-    /// That nothing went wrong.
+    /// Fails if the report shows errors, missing records or no acks.
     fn check(&self, name: &str) -> Result<()> {
         ensure!(self.failed == 0, "{} records of {name} failed, the last with: {}", self.failed, self.error);
         ensure!(self.missing == 0, "{} records of {name} were acknowledged and not read", self.missing);
@@ -148,7 +147,7 @@ impl Said {
 }
 
 impl Driver {
-    /// The program without what is asked of it; compiled if it is not.
+    /// Returns the command without load arguments, compiling the program first if necessary.
     async fn command(&self, dir: &Path) -> Result<Command> {
         let write = |name: &str, text: &str| {
             let path = dir.join(name);
@@ -175,7 +174,7 @@ impl Driver {
         })
     }
 
-    /// Runs it to its end beside a system; what it says of itself goes to a log in this directory.
+    /// Runs the load generator to completion against `system`, logging its stderr to a file in `dir`.
     pub(super) async fn run(&self, load: &Load, system: &Running, dir: &Path) -> Result<Measured> {
         let log = dir.join(format!("{}.log", self.name));
         let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;

@@ -1,35 +1,35 @@
-//! Which figures a turn yields, and what is wanted of each.
+//! Derives the metrics of a run and assigns their targets.
 
 use super::driver::{Measured, Times};
 use crate::results::compared::{Figure, Row, Side, Unit};
 
-/// A system that takes so much less than the rate, or more because it was late before, does not keep up with it.
+/// Relative deviation from the target rate above which a system is not keeping up. A higher rate means it is working off a backlog.
 const OFF_RATE: f64 = 0.05;
 
-/// How far ahead of a rival we want to be.
+/// Target factors by which Millpond should outperform another system.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Bounds {
-    /// In throughput.
+    /// Target for throughput.
     pub(super) throughput: Option<f64>,
-    /// In the 99th percentile of latencies at a rate.
+    /// Target for p99 latency at a fixed rate.
     pub(super) p99: Option<f64>,
-    /// In CPU per record, the time of a start, and memory.
+    /// Target for CPU time per record.
     pub(super) cpu: Option<f64>,
     pub(super) start: Option<f64>,
     pub(super) memory: Option<f64>,
 }
 
-/// A figure of a turn.
+/// One metric of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Value {
     pub(super) name: String,
     pub(super) unit: Unit,
     pub(super) value: f64,
-    /// How far ahead of which rival.
+    /// The target that applies to this metric.
     pub(super) bound: Kind,
 }
 
-/// Which of [`Bounds`] a figure is judged by.
+/// Selects the field of `Targets` that applies to a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Throughput,
@@ -37,7 +37,7 @@ pub(super) enum Kind {
     Cpu,
     Start,
     Memory,
-    /// It is there to be looked at.
+    /// Informational: no target applies.
     None,
 }
 
@@ -60,7 +60,7 @@ impl Value {
     }
 }
 
-/// Of a load as fast as it goes.
+/// Returns the metrics of a run at full speed.
 pub(super) fn flood(client: &str, record_bytes: usize, measured: &Measured) -> Vec<Value> {
     let said = &measured.said;
     let millions = said.records as f64 / 1e6;
@@ -79,7 +79,7 @@ pub(super) fn flood(client: &str, record_bytes: usize, measured: &Measured) -> V
     out
 }
 
-/// Of a load at a rate.
+/// Returns the metrics of a run at a fixed rate.
 pub(super) fn pace(client: &str, measured: &Measured) -> Vec<Value> {
     let said = &measured.said;
     let reached = said.records as f64 / said.seconds;
@@ -95,8 +95,9 @@ fn times(name: &str, times: &Times, p99: Kind) -> [Value; 3] {
     [value("p50", times.p50_ns, Kind::None), value("p99", times.p99_ns, p99), value("p99.9", times.p999_ns, Kind::None)]
 }
 
-/// Rows out of turns: `rounds[round][system]` has the values of a turn, which are the same ones in the same order everywhere. `bounds` has
-/// one element per system; that of ours is of no account.
+/// Builds the result rows from all runs.
+///
+/// `rounds[round][system]` holds the metrics of one run, in the same order for every run. `targets` has one element per system; the first (Millpond's) is ignored.
 pub(super) fn rows(rounds: &[Vec<Vec<Value>>], bounds: &[Bounds]) -> Vec<Row> {
     let Some(first) = rounds.first().and_then(|round| round.first()) else { return Vec::new() };
     let row = |(n, of): (usize, &Value)| {
@@ -109,7 +110,7 @@ pub(super) fn rows(rounds: &[Vec<Vec<Value>>], bounds: &[Bounds]) -> Vec<Row> {
     first.iter().enumerate().map(row).collect()
 }
 
-/// Says of each system whether it did not take the rate that was asked for: what it was late with then makes its latencies.
+/// Returns a remark for each system that missed the target rate, since its latencies then measure its backlog.
 pub(super) fn remarks(rows: &[Row], systems: &[Side], rate: usize) -> Vec<String> {
     let mut out = Vec::new();
     for row in rows.iter().filter(|row| row.unit == Unit::RecordsPerS) {

@@ -1,7 +1,6 @@
-//! Apache Kafka: one node, broker and controller in one process (KRaft), from the jars that its project publishes.
+//! Apache Kafka as a single KRaft node (broker and controller in one process), run from the official jars.
 //!
-//! Settings are those of the files that Kafka comes with, and its defaults; the JVM has the flags of Kafka's own scripts. With
-//! [`Syncs::EachAck`] it syncs before each ack, which is one setting.
+//! It uses Kafka's shipped configuration and defaults, and the JVM flags of Kafka's scripts. `SyncPolicy::EachAck` changes one setting, to sync before each ack.
 
 use super::{
     driver::Driver,
@@ -24,7 +23,7 @@ const JVM: [&str; 8] = [
     "-XX:+ExplicitGCInvokesConcurrent",
     "-Djava.awt.headless=true",
 ];
-/// A log as Kafka has it by default: what matters, to where its process writes.
+/// Logging configuration like Kafka's default: INFO level to the console.
 const LOG4J: &str = "\
 rootLogger.level=INFO
 rootLogger.appenderRef.out.ref=out
@@ -33,20 +32,20 @@ appender.out.name=out
 appender.out.layout.type=PatternLayout
 appender.out.layout.pattern=[%d] %p %m (%c)%n
 ";
-/// Characters of an id as Kafka has it: 128 bits in base64, without padding.
+/// Alphabet for a Kafka cluster id, which is 128 bits in base64 without padding.
 const ID_CHARS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 const ID_LEN: usize = 22;
 
-/// When it syncs.
+/// Kafka's fsync policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syncs {
-    /// When the system gets round to it: Kafka's default.
+    /// Left to the operating system: Kafka's default.
     Never,
     /// Before each ack.
     EachAck,
 }
 
-/// See the module.
+/// A single-node Apache Kafka server under comparison.
 pub(super) struct Kafka {
     pub(super) jars: Jars,
     pub(super) syncs: Syncs,
@@ -54,7 +53,7 @@ pub(super) struct Kafka {
 }
 
 impl Kafka {
-    /// Its `server.properties`.
+    /// Returns the contents of `server.properties`.
     fn settings(&self, home: &Home) -> String {
         let (broker, controller) = (home.port(0), home.port(1));
         let mut out = format!(
@@ -77,7 +76,7 @@ impl Kafka {
         out
     }
 
-    /// One of its programs, with what the JVM is to be given.
+    /// Returns a command that runs a Kafka main class with the given JVM flags.
     fn java(&self, home: &Home, class: &str, jvm: &[&str]) -> Command {
         let mut command = Command::new("java");
         command.args(jvm).arg(format!("-Dlog4j2.configurationFile={}", home.file("log4j2.properties").display()));
@@ -106,7 +105,7 @@ impl System for Kafka {
         ]
     }
 
-    /// That of the broker, and that of the controller.
+    /// One port for the broker and one for the controller.
     fn ports(&self) -> u16 {
         2
     }
@@ -134,7 +133,7 @@ impl System for Kafka {
     }
 }
 
-/// A new id of a cluster.
+/// Generates a random cluster id.
 fn id(dice: &mut SmallRng) -> String {
     let mut id: Vec<u8> = (0..ID_LEN - 1).map(|_| ID_CHARS[dice.random_range(0..ID_CHARS.len())]).collect();
     // The last character has two bits of the id, and four that are zero.

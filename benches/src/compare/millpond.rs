@@ -1,4 +1,4 @@
-//! Millpond itself, by the protocol that the others speak.
+//! Millpond as a system under comparison, accessed through the Kafka protocol.
 
 use super::{
     driver::Driver,
@@ -8,14 +8,14 @@ use anyhow::Result;
 use std::path::PathBuf;
 use tokio::process::Command;
 
-/// See the module.
+/// A single-node Millpond server under comparison.
 pub(super) struct Millpond {
     pub(super) program: PathBuf,
-    /// CPUs that it is confined to; none for all, as it is without settings.
+    /// CPU affinity; empty for all CPUs, the server's default.
     pub(super) cpus: Vec<usize>,
     /// CPUs of the machine.
     pub(super) cpus_max: usize,
-    /// As `millpond serve --memory` takes it.
+    /// Value of `millpond serve --memory`.
     pub(super) memory: Option<String>,
     pub(super) drivers: Vec<Driver>,
 }
@@ -24,7 +24,7 @@ impl Millpond {
     fn args(&self) -> Vec<String> {
         let mut args = Vec::new();
         if !self.cpus.is_empty() {
-            // One CPU alone would read as a count.
+            // Use ranges: a single number would be parsed as a core count.
             let list: Vec<String> = self.cpus.iter().map(|cpu| format!("{cpu}-{cpu}")).collect();
             args.extend(["--cores".to_owned(), list.join(",")]);
         }
@@ -49,7 +49,7 @@ impl System for Millpond {
         ]
     }
 
-    /// One for all cores, and one for each.
+    /// One shared port and one per core.
     fn ports(&self) -> u16 {
         u16::try_from(self.cpus_max + 1).unwrap_or(u16::MAX)
     }
@@ -60,7 +60,7 @@ impl System for Millpond {
 
     fn command(&self, home: &Home) -> Result<Command> {
         let mut command = Command::new(&self.program);
-        // What is meant for another server is not for this one.
+        // Do not inherit settings meant for another server.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
             command.env_remove(name);
         }

@@ -1,11 +1,13 @@
-//! Millpond and another system in turns, on the same disk and under the same clients: `millpond bench compare`.
+//! `millpond bench compare`: runs Millpond and another system alternately on the same disk with the same clients.
 //!
-//! In each round every system has a turn on an empty directory: it is started, and asked until it answers; clients write as fast as they
-//! can, one after the other; then, once the disk has nothing left to do, at an even pace that every system can take, with a reader beside
-//! them; it is killed, started again, and written to until it acknowledges; and stopped.
+//! In each round, every system starts on an empty directory and is probed until it responds. Each client then produces at full speed. Once the disk is idle, each client produces at a fixed rate that every system can sustain, with a consumer attached. Finally the system is killed, restarted, probed until it acknowledges a write, and stopped.
 //!
-//! In reading order: [`system`] the seam · [`millpond`], [`kafka`] and [`nats`] behind it · [`wire`] the probe of those that speak Kafka's protocol ·
-//! [`tools`] what is fetched · [`driver`] the clients · [`figures`] what comes of it.
+//! - [`system`]: the trait for compared systems
+//! - [`millpond`], [`kafka`], [`nats`]: its implementations
+//! - [`wire`]: probes over the Kafka protocol
+//! - [`tools`]: downloaded dependencies
+//! - [`driver`]: load generators
+//! - [`figures`]: derived metrics
 
 mod driver;
 mod figures;
@@ -48,16 +50,16 @@ use tools::Jars;
 
 /// The topic that is written to.
 const TOPIC: &str = "compared";
-/// Different values that are sent.
+/// Number of distinct record values.
 const VALUES: u64 = 512;
-/// A system has so long for itself between two loads, once the disk has nothing left to do.
+/// Idle time between two loads, after the file system has been synced.
 const REST: Duration = Duration::from_secs(2);
-/// What is promised against a system that syncs before each ack...
+/// Targets against a system that syncs before each ack.
 const AGAINST_SYNCED: Bounds = Bounds { throughput: Some(5.0), p99: Some(10.0), cpu: None, start: None, memory: None };
-/// ...and against one that does not: ahead, in a quarter of the memory.
+/// Targets against a system that does not sync: at least as fast, with a quarter of the memory.
 const AGAINST_DEFAULTS: Bounds = Bounds { throughput: Some(1.0), p99: Some(1.0), cpu: Some(1.0), start: Some(1.0), memory: Some(4.0) };
 
-/// Runs it. Whatever it started is gone afterwards, however it ends.
+/// Runs the comparison. All child processes are terminated afterwards, even on failure.
 pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
     ensure!((8..=1 << 20).contains(&args.record_size), "--record-size goes from 8 bytes to 1 MiB");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the comparison")?;
@@ -67,7 +69,7 @@ pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -
             why = interrupted() => bail!("{why}"),
         }
     });
-    // A probe may still wait for an answer.
+    // A probe may still be waiting for a response.
     runtime.shutdown_background();
     done
 }
@@ -106,10 +108,10 @@ async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) ->
     Ok(Results { facts, system: names.join(" | "), compared: Some(compared), ..Results::default() })
 }
 
-/// Ours first, then the others; each with how far ahead of it we want to be.
+/// Returns the systems to compare, Millpond first, each with the targets against it.
 async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> Result<Vec<(Arc<dyn System>, Bounds)>> {
     let cache = match &args.cache {
-        // Java takes its class path as it is.
+        // Java uses the class path verbatim, so make it absolute.
         Some(dir) => std::path::absolute(dir).context("finding the cache")?,
         None => tools::cache_dir()?,
     };
@@ -142,7 +144,7 @@ async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> 
             let driver = Driver { name: Client::Java.name(), program: Program::Java(jars, driver::NATS) };
             let version = args.nats_version.clone();
             let nats = |syncs| NatsServer { program: program.clone(), version: version.clone(), syncs, drivers: vec![driver.clone()] };
-            // Nothing is promised against it.
+            // There are no targets against NATS.
             all.push((Arc::new(nats(nats::Syncs::Always)), Bounds::default()));
             all.push((Arc::new(nats(nats::Syncs::Rarely)), Bounds::default()));
         }
@@ -150,7 +152,7 @@ async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> 
     Ok(all)
 }
 
-/// Those that were asked for, or all that the systems have in common.
+/// Returns the requested clients, or by default all that both systems support.
 fn clients(args: &CompareArgs) -> Result<Vec<Client>> {
     let all: &[Client] = match args.rival {
         Rival::Kafka => &[Client::Java, Client::Librdkafka],
@@ -171,7 +173,7 @@ fn values(args: &CompareArgs, dir: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// What all turns have in common.
+/// State shared by all runs.
 struct Stage<'a> {
     args: &'a CompareArgs,
     server_cpus: Vec<usize>,
@@ -182,7 +184,7 @@ struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    /// One system from its first start to its end, on an empty directory; what clients say of themselves goes to `said`.
+    /// Benchmarks one system on an empty directory and appends the client reports to `reports`.
     async fn turn(&self, system: &Arc<dyn System>, what: &str, said: &mut Vec<(String, Said)>) -> Result<Vec<Value>> {
         let says = |doing: &str| self.progress.set_message(format!("{what}: {doing}"));
         let dir = std::path::absolute(self.dir.join("turn")).context("finding the directory")?;
@@ -235,7 +237,7 @@ impl Stage<'_> {
         }
     }
 
-    /// Has the disk take all that was written so far, so that one load does not pay for another.
+    /// Syncs the file system and pauses, so that writeback from one load does not slow the next.
     async fn settle(&self) -> Result<()> {
         let dir = File::open(&self.dir).with_context(|| format!("opening {}", self.dir.display()))?;
         spawn_blocking(move || sys::sync_file_system(&dir)).await.context("the thread that syncs")?.context("syncing the file system")?;
@@ -243,7 +245,7 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// What was on for all systems.
+    /// Returns the settings common to all systems.
     fn on(&self, said: &[(String, Said)]) -> Vec<(String, String)> {
         let args = self.args;
         let cpus = |named: &Option<String>| named.clone().unwrap_or_else(|| "all".into());

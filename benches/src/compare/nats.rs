@@ -1,6 +1,6 @@
-//! NATS with JetStream: one server, one stream in files whose subjects are the partitions.
+//! NATS with JetStream: one server and one file-backed stream with a subject per partition.
 //!
-//! The probes are a few lines of text on a socket, as [`super::wire`]'s are a few bytes:
+//! Like those in [`super::wire`], the probes use the protocol directly on a socket:
 //!
 //! ```text
 //! < INFO {...}
@@ -24,14 +24,14 @@ use std::{
 };
 use tokio::process::Command;
 
-/// Where answers go.
+/// Reply subject of the probes.
 const INBOX: &str = "_INBOX.probe";
-/// An answer is not longer.
+/// Maximum response size.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Lines before the answer: more than a server says of itself.
+/// Maximum number of protocol lines read while waiting for the response.
 const LINES_MAX: usize = 100;
 
-/// When it syncs.
+/// JetStream's fsync policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syncs {
     /// Every two minutes: NATS's default.
@@ -40,7 +40,7 @@ pub(super) enum Syncs {
     Always,
 }
 
-/// See the module.
+/// A single NATS server under comparison.
 pub(super) struct NatsServer {
     pub(super) program: PathBuf,
     pub(super) version: String,
@@ -118,7 +118,7 @@ impl System for NatsServer {
     }
 }
 
-/// Asks for something, and has the answer, which is JSON and no error.
+/// Sends a request and returns the JSON response. Fails if the response is an error.
 fn ask(at: SocketAddr, patience: Duration, subject: &str, payload: &[u8]) -> Result<Value> {
     let stream = connect(at, patience)?;
     let mut request = format!(
@@ -132,7 +132,7 @@ fn ask(at: SocketAddr, patience: Duration, subject: &str, payload: &[u8]) -> Res
     answer(&mut BufReader::new(&stream))
 }
 
-/// The answer among what a server says.
+/// Reads server output up to the response and parses it.
 fn answer(said: &mut impl BufRead) -> Result<Value> {
     for _ in 0..LINES_MAX {
         let mut line = String::new();

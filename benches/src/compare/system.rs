@@ -1,12 +1,12 @@
-//! The seam of the comparison: what it asks of a system. The probes are those of Kafka's protocol ([`super::wire`]), for whoever speaks it; another
-//! one brings its own, and its own client.
+//! The interface that a compared system implements.
+//!
+//! The default probes use the Kafka protocol ([`super::wire`]). A system with another protocol provides its own probes and client.
 //!
 //! ```text
 //! prepare ── start ── answers ── create ── drivers at work ── kill ── start ── acknowledge ── stop
 //! ```
 //!
-//! A system says which program is to be run; [`Running`] runs it, so that every one is started, watched, killed and stopped in the
-//! same way.
+//! A system only supplies its command. [`Running`] executes it, so all systems are started, monitored, killed and stopped in the same way.
 
 use super::{driver::Driver, wire};
 use crate::{
@@ -28,75 +28,75 @@ use tokio::{process::Command, task::spawn_blocking, time::sleep};
 
 pub(super) use wire::Topic;
 
-/// How long a probe waits for its answer before it asks again.
+/// Timeout of one probe.
 const PROBE_PATIENCE: Duration = Duration::from_secs(2);
-/// From one probe that failed to the next: what is measured by probes is no more exact than this.
+/// Delay after a failed probe, which limits the resolution of times measured by probing.
 const PROBE_EVERY: Duration = Duration::from_millis(1);
-/// What is done once before the first start takes no longer.
+/// Timeout of the one-time setup before the first start.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How a Java virtual machine, alone of all, says that it was asked to stop and did: 128 and the signal.
+/// Exit code of a JVM after a graceful shutdown: 128 + SIGTERM.
 const STOPPED_BY_SIGNAL: i32 = 128 + 15;
 
 /// A system that is compared.
 pub(super) trait System: Send + Sync {
-    /// What it is called in the table.
+    /// Returns the name shown in the results table.
     fn name(&self) -> String;
 
-    /// What is on for it: its version, when it syncs, flags.
+    /// Returns the settings to report: version, sync policy and flags.
     fn describe(&self) -> Vec<(String, String)>;
 
-    /// Ports that it needs, in a row; clients connect to the first.
+    /// Returns the number of consecutive ports needed. Clients connect to the first.
     fn ports(&self) -> u16;
 
-    /// What is to be run once in a directory that is empty, if anything.
+    /// Prepares an empty directory and returns a one-time setup command, if any.
     ///
     /// # Errors
     /// If the directory cannot be written.
     fn prepare(&self, home: &Home) -> Result<Option<Command>>;
 
-    /// The program itself, in the foreground.
+    /// Returns the command that runs the server in the foreground.
     ///
     /// # Errors
-    /// If it cannot be said.
+    /// If the command cannot be built.
     fn command(&self, home: &Home) -> Result<Command>;
 
-    /// Whether it serves. Blocks.
+    /// Checks that the server responds. Blocks.
     ///
     /// # Errors
-    /// If it does not.
+    /// If the server does not respond.
     fn answers(&self, at: SocketAddr, patience: Duration) -> Result<()> {
         wire::answers(at, patience)
     }
 
-    /// Makes a topic; that it is there already is no error. Blocks.
+    /// Creates a topic unless it exists. Blocks.
     ///
     /// # Errors
-    /// If it is not made.
+    /// If the topic cannot be created.
     fn create(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
         wire::create(at, topic, patience)
     }
 
-    /// Whether a topic can be written to. Blocks.
+    /// Checks that a topic is writable. Blocks.
     ///
     /// # Errors
-    /// If it cannot, yet.
+    /// If the topic is not writable yet.
     fn is_ready(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
         wire::is_led(at, topic, patience)
     }
 
-    /// Writes one record, and has it acknowledged. Blocks.
+    /// Writes one record and waits for its ack. Blocks.
     ///
     /// # Errors
-    /// If it is not.
+    /// If the record is not acknowledged.
     fn acknowledge(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
         wire::acknowledge(at, topic, patience)
     }
 
-    /// The programs that put load on it, under the names by which those of several systems are compared.
+    /// Returns the load generators for this system. Results are matched across systems by their names.
     fn drivers(&self) -> Vec<Driver>;
 }
 
-/// Where a system lives: a directory of its own, and its ports.
+/// The working directory and ports of one server instance.
 #[derive(Clone, Debug)]
 pub(super) struct Home {
     dir: PathBuf,
@@ -104,39 +104,39 @@ pub(super) struct Home {
 }
 
 impl Home {
-    /// An empty one, on ports that are free now.
+    /// Creates the directory and picks ports that are currently free.
     pub(super) fn new(dir: &Path, ports: u16) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
         Ok(Self { dir: dir.to_owned(), at: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)) })
     }
 
-    /// Where clients connect.
+    /// Returns the address for clients.
     pub(super) fn at(&self) -> SocketAddr {
         self.at
     }
 
-    /// The port after the one of clients by so many.
+    /// Returns the client port plus `after`.
     pub(super) fn port(&self, after: u16) -> u16 {
         self.at.port() + after
     }
 
-    /// Its data.
+    /// Returns the data directory.
     pub(super) fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// Whatever else it needs.
+    /// Returns the path of an auxiliary file.
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    /// What it says.
+    /// Returns the path of the server's log file.
     fn log(&self) -> PathBuf {
         self.file("log")
     }
 }
 
-/// A system that runs. Killed when this goes.
+/// A running server, killed on drop.
 pub(super) struct Running {
     system: Arc<dyn System>,
     home: Home,
@@ -145,7 +145,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Does what is to be done once, in a home that is new.
+    /// Runs the system's one-time setup for a new instance.
     pub(super) async fn prepare(system: &Arc<dyn System>, home: &Home) -> Result<()> {
         let Some(mut command) = system.prepare(home)? else { return Ok(()) };
         say_to(&mut command, &home.log())?;
@@ -155,7 +155,7 @@ impl Running {
         Ok(())
     }
 
-    /// Starts it, on these CPUs if any are named.
+    /// Starts the server, restricted to `cpus` unless that is empty.
     pub(super) fn start(system: &Arc<dyn System>, home: &Home, cpus: &[usize]) -> Result<Self> {
         let mut command = system.command(home)?;
         say_to(&mut command, &home.log())?;
@@ -164,25 +164,25 @@ impl Running {
         Ok(Self { system: Arc::clone(system), home: home.clone(), process, began })
     }
 
-    /// Waits until it serves: the time since its start.
+    /// Waits until the server responds and returns the time since its start.
     pub(super) async fn answers(&mut self) -> Result<Duration> {
         self.until("answers", |system, at| system.answers(at, PROBE_PATIENCE)).await
     }
 
-    /// Waits until one record is acknowledged: the time since its start.
+    /// Waits until a record is acknowledged and returns the time since the server's start.
     pub(super) async fn acknowledges(&mut self, topic: &Topic) -> Result<Duration> {
         let topic = topic.clone();
         self.until("acknowledges a record", move |system, at| system.acknowledge(at, &topic, PROBE_PATIENCE)).await
     }
 
-    /// Makes a topic and waits until it can be written to.
+    /// Creates a topic and waits until it is writable.
     pub(super) async fn create(&mut self, topic: &Topic) -> Result<()> {
         let (made, led) = (topic.clone(), topic.clone());
         self.until("makes a topic", move |system, at| system.create(at, &made, START_TIMEOUT)).await?;
         self.until("has a topic ready", move |system, at| system.is_ready(at, &led, PROBE_PATIENCE)).await.map(drop)
     }
 
-    /// Asks again and again until it is so; [`START_TIMEOUT`] at most.
+    /// Retries `probe` until it succeeds, for at most [`START_TIMEOUT`].
     async fn until(
         &mut self,
         what: &str,
@@ -205,23 +205,23 @@ impl Running {
         }
     }
 
-    /// Where clients connect.
+    /// Returns the address for clients.
     pub(super) fn at(&self) -> SocketAddr {
         self.home.at()
     }
 
-    /// Its process, now.
+    /// Samples the resource usage of the server process.
     pub(super) fn look(&self) -> Result<Usage> {
         let pid = self.process.pid().with_context(|| format!("{} has ended", self.system.name()))?;
         Usage::look(pid).with_context(|| format!("looking at the process of {}", self.system.name()))
     }
 
-    /// Ends it as a crash would (SIGKILL).
+    /// Kills the server with SIGKILL.
     pub(super) fn kill(mut self) -> Result<()> {
         self.process.kill().with_context(|| format!("killing {}", self.system.name()))
     }
 
-    /// Asks it to stop, and waits until it has.
+    /// Stops the server gracefully and waits for it to exit.
     pub(super) async fn stop(self) -> Result<()> {
         let name = self.system.name();
         let status = self.process.stop().await.with_context(|| format!("stopping {name}"))?;
@@ -234,7 +234,7 @@ impl Running {
     }
 }
 
-/// Has a program write what it says to the end of a file.
+/// Appends the command's stdout and stderr to `log`.
 fn say_to(command: &mut Command, log: &Path) -> Result<()> {
     let open = || File::options().create(true).append(true).open(log).with_context(|| format!("opening {}", log.display()));
     command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);

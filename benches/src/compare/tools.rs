@@ -1,5 +1,6 @@
-//! What the comparison needs and does not bring: Java, jars, a client for Python, a server in Go. What is fetched stays in a cache; it is
-//! there as a whole or not at all.
+//! Finds or downloads the external dependencies of the comparison: Java, jars, the Python client and the NATS server.
+//!
+//! Downloads are cached. A cache entry is either complete or absent.
 
 use crate::process::Process;
 use anyhow::{Context, Result, bail, ensure};
@@ -13,17 +14,17 @@ use std::{
 };
 use tokio::{io::AsyncReadExt, process::Command, time::timeout};
 
-/// Fetching takes no longer.
+/// Timeout of a download.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(900);
-/// A tool says its version within this time.
+/// Timeout of a version query.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Kafka 4's broker needs this Java at least.
+/// Minimum Java version of the Kafka 4 broker.
 const JAVA_MIN: u32 = 17;
-/// librdkafka, within Confluent's client for Python.
+/// Confluent's Python client, which bundles librdkafka.
 const PYTHON_CLIENT: &str = "confluent-kafka==2.16.1";
-/// The server of NATS, as Go knows it.
+/// Go module path of the NATS server.
 const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2";
-/// What Maven is to fetch: a name, and what it is made of, with a version that is said then.
+/// A set of Maven artifacts: a name and a POM that takes the version as a property.
 pub(super) struct Artifacts(&'static str, &'static str);
 
 /// Broker and client of Kafka.
@@ -31,10 +32,10 @@ pub(super) const KAFKA: Artifacts = Artifacts("kafka", include_str!("clients/kaf
 /// The client of NATS.
 pub(super) const NATS: Artifacts = Artifacts("nats", include_str!("clients/nats.xml"));
 
-/// Where what is fetched is kept, if nobody says otherwise.
+/// Returns the default download cache directory.
 ///
 /// # Errors
-/// If the user has no home.
+/// If neither `XDG_CACHE_HOME` nor `HOME` is set.
 pub(super) fn cache_dir() -> Result<PathBuf> {
     let named = |name: &str| env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let cache = named("XDG_CACHE_HOME").or_else(|| named("HOME").map(|home| home.join(".cache")));
@@ -45,14 +46,14 @@ pub(super) fn cache_dir() -> Result<PathBuf> {
 #[derive(Clone, Debug)]
 pub(super) struct Jars {
     pub(super) dir: PathBuf,
-    /// Of what is in them.
+    /// The version of the artifacts.
     pub(super) version: String,
     /// The version of Java.
     pub(super) java: String,
 }
 
 impl Jars {
-    /// Those of this version, fetched if they are not there.
+    /// Returns the jars of `version`, downloading them if they are not cached.
     pub(super) async fn of(what: &Artifacts, version: &str, cache: &Path) -> Result<Self> {
         let Artifacts(name, pom) = what;
         check(version)?;
@@ -77,13 +78,13 @@ impl Jars {
         Ok(Self { dir, version: version.to_owned(), java: java.0 })
     }
 
-    /// As Java takes it: all of them.
+    /// Returns a Java class path that includes all the jars.
     pub(super) fn class_path(&self) -> PathBuf {
         self.dir.join("*")
     }
 }
 
-/// A version that is no path and no option.
+/// Validates a version string, so that it cannot be mistaken for a path or an option.
 fn check(version: &str) -> Result<()> {
     let is_one =
         version.starts_with(|c: char| c.is_ascii_digit()) && version.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
@@ -91,7 +92,7 @@ fn check(version: &str) -> Result<()> {
     Ok(())
 }
 
-/// The server of NATS; fetched and built if it is not there.
+/// Returns the path of the NATS server, downloading and building it if it is not cached.
 pub(super) async fn nats_server(version: &str, cache: &Path) -> Result<PathBuf> {
     check(version)?;
     let dir = cache.join(format!("nats-server-{version}"));
@@ -107,10 +108,10 @@ pub(super) async fn nats_server(version: &str, cache: &Path) -> Result<PathBuf> 
     Ok(dir.join("nats-server"))
 }
 
-/// A Python with Confluent's client; fetched if it is not there.
+/// Returns a Python interpreter with Confluent's client, installing it if it is not cached.
 pub(super) async fn python(cache: &Path) -> Result<PathBuf> {
     let dir = cache.join(PYTHON_CLIENT.replace("==", "-"));
-    // What is in such an environment names the directory it was made in: it cannot be made elsewhere and moved.
+    // A venv contains absolute paths, so it cannot be built elsewhere and renamed.
     let complete = dir.join("complete");
     if !complete.exists() {
         let install = "install Python 3 with venv (Debian: python3-venv), or leave librdkafka out: --clients java";
@@ -131,7 +132,7 @@ pub(super) async fn python(cache: &Path) -> Result<PathBuf> {
     Ok(dir.join("bin/python"))
 }
 
-/// Fills a directory beside the one in question, and gives it the right name once it is full.
+/// Fills a temporary sibling of `dir` and renames it to `dir` on success.
 async fn fetched(dir: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
     let part = dir.with_extension(format!("part-{}", std::process::id()));
     let unmade = Unmade::new(&part)?;
@@ -141,7 +142,7 @@ async fn fetched(dir: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Res
     Ok(())
 }
 
-/// A directory that goes with this unless it is done.
+/// A guard that removes an incomplete directory on drop, unless `done` was called.
 struct Unmade<'a>(Option<&'a Path>);
 
 impl<'a> Unmade<'a> {
@@ -165,7 +166,7 @@ impl Drop for Unmade<'_> {
     }
 }
 
-/// Runs a program to its end, and says what it said if it fails.
+/// Runs a command to completion. On failure, the error includes its output.
 pub(super) async fn run(mut command: Command) -> Result<()> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit());
     let name = command.as_std().get_program().to_string_lossy().into_owned();
@@ -176,9 +177,9 @@ pub(super) async fn run(mut command: Command) -> Result<()> {
     Ok(())
 }
 
-/// What a program says about itself, on either of its outputs; with the advice where it is not there.
+/// Returns a tool's combined stdout and stderr, or an error with `advice` if the tool is missing.
 async fn says(program: &str, args: &[&str], advice: &str) -> Result<String> {
-    // A shell joins both outputs: some tools use the one, some the other.
+    // Merge the streams in a shell: some tools print their version to stderr.
     let mut command = Command::new("sh");
     command.args(["-c", "exec \"$@\" 2>&1", "sh", program]).args(args.iter().map(OsStr::new));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
@@ -198,7 +199,7 @@ async fn said(process: &mut Process, at_most: Duration) -> Result<String> {
     Ok(String::from_utf8_lossy(&said).into_owned())
 }
 
-/// The version that `javac` tells, and the first number of it.
+/// Parses the output of `javac -version` into the full and the major version.
 fn version_of(said: &str) -> Result<(String, u32)> {
     let version = said.lines().find_map(|line| line.strip_prefix("javac ")).with_context(|| format!("javac says: {}", said.trim()))?;
     let digits = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();

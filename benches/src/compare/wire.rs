@@ -1,11 +1,11 @@
-//! A few requests of Kafka's protocol as bare bytes: the same probe for whatever speaks it, with nothing to warm up and nothing to hide.
+//! Hand-encoded Kafka requests, so that every Kafka-compatible server gets the same probe, free of client warm-up and hidden retries.
 //!
 //! ```text
 //! frame     | len i32 | key i16 | version i16 | number i32 | client id: len i16, bytes | body ... |
 //! answer    | len i32 | number i32 | body ... |                  integers are big-endian
 //! ```
 //!
-//! Versions are the newest without tagged fields that every broker of today answers: Metadata 1, CreateTopics 4, Produce 7.
+//! The versions have no tagged fields and are supported by all current brokers: Metadata 1, CreateTopics 4, Produce 7.
 
 use anyhow::{Context, Result, bail, ensure};
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
@@ -15,11 +15,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The name by which brokers know us.
+/// The client id sent to brokers.
 const CLIENT: &str = "millpond-bench";
-/// Room for a batch of one small record.
+/// Capacity for a batch of one small record.
 const PROBE_BYTES: usize = 256;
-/// An answer is not longer: metadata of a topic takes some tens of bytes per partition.
+/// Maximum response size. Topic metadata takes tens of bytes per partition.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// APIs and their versions.
 const PRODUCE: (i16, i16) = (0, 7);
@@ -33,7 +33,7 @@ pub(super) struct Topic {
     pub(super) partitions: usize,
 }
 
-/// A connection on which nothing takes longer than `patience`.
+/// Opens a connection with `timeout` for connecting, reading and writing.
 pub(super) fn connect(at: SocketAddr, patience: Duration) -> Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&at, patience).with_context(|| format!("connecting to {at}"))?;
     stream.set_nodelay(true)?;
@@ -42,10 +42,10 @@ pub(super) fn connect(at: SocketAddr, patience: Duration) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Whether somebody answers who knows at least one broker.
+/// Checks that the server returns metadata with at least one broker.
 ///
 /// # Errors
-/// If not, or not in this time.
+/// If the request fails or times out, or no broker is listed.
 pub(super) fn answers(at: SocketAddr, patience: Duration) -> Result<()> {
     let mut body = Body::default();
     body.count(0);
@@ -55,14 +55,14 @@ pub(super) fn answers(at: SocketAddr, patience: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Makes a topic with one replica of each partition; that it is there already is no error.
+/// Creates a topic with replication factor 1, unless it exists.
 ///
 /// # Errors
-/// If it is refused.
+/// If the request fails or is rejected.
 pub(super) fn create(at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
     let mut body = Body::default();
     body.count(1).text(&topic.name).int(i32::try_from(topic.partitions)?).short(1);
-    // Neither replicas by name nor settings; with a limit of time, and not just to see.
+    // No replica assignments, no configs, the timeout, and `validate_only` off.
     body.count(0).count(0).int(i32::try_from(patience.as_millis())?).byte(0);
     let answer = ask(at, patience, CREATE_TOPICS, &body.0)?;
     let mut answer = Answer(&answer);
@@ -74,13 +74,13 @@ pub(super) fn create(at: SocketAddr, topic: &Topic, patience: Duration) -> Resul
     Ok(())
 }
 
-/// The error of a topic that is there already.
+/// Kafka's error code for an existing topic.
 const TOPIC_ALREADY_EXISTS: i16 = 36;
 
-/// Whether every partition has a leader.
+/// Checks that every partition has a leader.
 ///
 /// # Errors
-/// If not.
+/// If the request fails or a partition has no leader.
 pub(super) fn is_led(at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
     let mut body = Body::default();
     body.count(1).text(&topic.name);
@@ -100,7 +100,7 @@ pub(super) fn acknowledge(at: SocketAddr, topic: &Topic, patience: Duration) -> 
     batch.append(now.as_millis() as i64, None, Some(b"is anybody there?"), NO_HEADERS);
     let batch = batch.build(None).context("making a batch")?;
     let mut body = Body::default();
-    // No transaction, all replicas, with a limit of time.
+    // No transactional id, acks=all, and the timeout.
     body.short(-1).short(-1).int(i32::try_from(patience.as_millis())?);
     body.count(1).text(&topic.name).count(1).int(0).int(i32::try_from(batch.len())?);
     body.0.extend_from_slice(&batch);
@@ -131,7 +131,7 @@ fn frame(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     [&len.to_be_bytes()[..], &frame.0].concat()
 }
 
-/// A request, as it is written.
+/// Encoder of a request body.
 #[derive(Default)]
 struct Body(Vec<u8>);
 
@@ -151,12 +151,12 @@ impl Body {
         self
     }
 
-    /// How many elements follow.
+    /// Writes an array length.
     fn count(&mut self, n: i32) -> &mut Self {
         self.int(n)
     }
 
-    /// At most 32 KiB.
+    /// Writes a string, truncated to `i16::MAX` bytes.
     fn text(&mut self, text: &str) -> &mut Self {
         let len = i16::try_from(text.len()).unwrap_or(i16::MAX);
         self.short(len);
@@ -165,7 +165,7 @@ impl Body {
     }
 }
 
-/// What is left of an answer.
+/// Decoder over the unread part of a response.
 struct Answer<'a>(&'a [u8]);
 
 impl<'a> Answer<'a> {
@@ -187,19 +187,19 @@ impl<'a> Answer<'a> {
         Ok(i32::from_be_bytes(self.take(4)?.try_into()?))
     }
 
-    /// Text, or none.
+    /// Reads a nullable string; null is returned as empty.
     fn text(&mut self) -> Result<&'a str> {
         let len = usize::try_from(self.short()?).unwrap_or(0);
         std::str::from_utf8(self.take(len)?).context("an answer has text that is none")
     }
 
-    /// Steps over so many integers as come first.
+    /// Skips an array of 32-bit integers.
     fn ints(&mut self) -> Result<()> {
         let count = usize::try_from(self.int()?).unwrap_or(0);
         self.take(count.saturating_mul(4)).map(drop)
     }
 
-    /// Of metadata: how many brokers; what follows them is left.
+    /// Consumes the broker list of a Metadata response and returns its length.
     fn brokers(&mut self) -> Result<usize> {
         let count = usize::try_from(self.int()?).unwrap_or(0);
         for _ in 0..count {
@@ -209,7 +209,7 @@ impl<'a> Answer<'a> {
         Ok(count)
     }
 
-    /// Of metadata of one topic: how many of its partitions have a leader.
+    /// Counts the partitions with a leader in a single-topic Metadata response.
     fn led(&mut self) -> Result<usize> {
         self.brokers()?;
         // The controller, and how many topics.
@@ -220,7 +220,7 @@ impl<'a> Answer<'a> {
         let mut led = 0;
         for _ in 0..self.int()? {
             let (_code, _partition, leader) = (self.short()?, self.int()?, self.int()?);
-            // Replicas, and those of them that are in step.
+            // Replicas and in-sync replicas.
             self.ints()?;
             self.ints()?;
             led += usize::from(leader >= 0);
@@ -228,7 +228,7 @@ impl<'a> Answer<'a> {
         Ok(led)
     }
 
-    /// Of one batch that was produced: the error, 0 for none.
+    /// Returns the error code of a single-partition Produce response; 0 means success.
     fn produced(&mut self) -> Result<i16> {
         let topics = self.int()?;
         self.text()?;

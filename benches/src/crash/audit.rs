@@ -1,4 +1,4 @@
-//! The check after a crash: everything that the server holds is read and held against the ledger.
+//! The check after a crash: reads all data from the server and compares it with the ledger.
 
 use super::{
     ledger::{Id, Read},
@@ -8,7 +8,9 @@ use anyhow::{Context, Result};
 use millpond_client::{Client, OffsetSpec};
 use std::collections::BTreeMap;
 
-/// Reads all and checks it. What is wrong is in the ledger afterwards; an error means that it could not be read.
+/// Reads all topics and committed offsets and records violations in the ledger.
+///
+/// Returns an error only if reading fails.
 pub(crate) async fn audit(client: &Client, shared: &Shared) -> Result<()> {
     let listed = client.admin().list_topics(false).await.context("listing topics")?;
     let names: Vec<String> = listed.iter().map(|topic| topic.name.clone()).collect();

@@ -1,11 +1,11 @@
-//! Kills a server under load again and again, and checks after each time that nothing acknowledged is lost: `millpond bench crash`.
+//! `millpond bench crash`: repeatedly kills a server under load and checks that nothing acknowledged is lost.
 //!
-//! A round: workers load the server over connections of their own, it is killed (SIGKILL) at a moment that the seed chooses, sometimes right
-//! after an ack, sometimes again while it recovers; it is started on the same directory, the workers go on for a moment
-//! and come to rest, and everything the server holds is read and held against the ledger. After some rounds the directory is
-//! left for a new one, so that reading all of it stays cheap.
+//! In each round, workers load the server over their own connections. The server gets SIGKILL at a time chosen by the seed, sometimes right after an ack and sometimes again during recovery. It restarts on the same directory, the workers continue briefly and quiesce, and all data is read and checked against the ledger. After some rounds a new trial starts on a new directory, so that reading everything stays cheap.
 //!
-//! In reading order: [`ledger`] what may be there · [`work`] the load · [`audit`] the check · [`summary`] what is printed.
+//! - [`ledger`]: the model of what the server may hold
+//! - [`work`]: the workload
+//! - [`audit`]: the check
+//! - [`summary`]: the final report
 
 pub(crate) mod audit;
 pub(crate) mod ledger;
@@ -34,19 +34,19 @@ use tokio::{
 };
 use work::{Crew, Shared, Worker};
 
-/// Workers whose server is back come to rest within this time.
+/// Time allowed for the workers to quiesce after the restart.
 const REST_TIMEOUT: Duration = Duration::from_secs(90);
-/// Reading everything takes no longer.
+/// Time allowed for reading back all data.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Rounds on one directory.
+/// Rounds per trial.
 const ERA_ROUNDS: std::ops::RangeInclusive<usize> = 4..=16;
-/// A line is printed after so many rounds where there is no terminal.
+/// Rounds between progress lines when stderr is not a terminal.
 const TOLD_ROUNDS: usize = 50;
-/// A connection whose oldest request has waited so long is given up.
+/// Age of the oldest request at which a connection is closed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MS: Duration = Duration::from_millis(1);
 
-/// Runs it. Its servers are gone afterwards, however it ends; the directory stays if a check failed.
+/// Runs the crash test. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &CrashArgs, common: &Common) -> Result<()> {
     let clock = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
     let seed = args.seed.unwrap_or_else(clock);
@@ -109,7 +109,7 @@ fn bar(rounds: u64, quiet: bool) -> ProgressBar {
     }
 }
 
-/// The rounds on one directory.
+/// State of a trial: several rounds on the same directory.
 struct Era {
     spec: NodeSpec,
     node: Option<Node>,
@@ -117,7 +117,7 @@ struct Era {
     shared: Shared,
     auditor: Client,
     workers: Vec<Worker>,
-    /// What of the server's log was looked at, in bytes.
+    /// Bytes of the server log already scanned.
     log_read: u64,
     log: PathBuf,
 }
@@ -167,7 +167,7 @@ impl Era {
         };
         let rested = timeout(REST_TIMEOUT, resting).await;
         rested.map_err(|_| anyhow::anyhow!("not done {REST_TIMEOUT:?} after the restart: {}", names.join(", ")))??;
-        // Whoever comes to rest first must not decide who rolls which dice.
+        // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
         timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the check did not end")??;
         if let Some(how) = self.node.as_mut().and_then(Node::ended) {
@@ -180,7 +180,7 @@ impl Era {
         Ok(())
     }
 
-    /// A while, or an ack.
+    /// Waits for a random time or a random number of acks.
     async fn wait_for_the_moment(&mut self) {
         if self.dice.random_bool(0.7) {
             let while_ms: u32 = self.dice.random_range(1..300);
@@ -189,11 +189,11 @@ impl Era {
         let more: u64 = self.dice.random_range(1..100);
         let mut acks = self.shared.lone_acks.subscribe();
         let due = *acks.borrow() + more;
-        // Where acks are slow, a while is as good as an ack.
+        // If acks are slow, the timeout is as good a kill point as any.
         let _ = timeout(2000 * MS, acks.wait_for(|acks| *acks >= due)).await;
     }
 
-    /// Kills it, perhaps again while it recovers, and waits until it serves.
+    /// Kills the server, sometimes again during recovery, then restarts it and waits until it is ready.
     async fn crash(&mut self, summary: &mut Summary) -> Result<()> {
         self.node.take().context("a server was started")?.kill()?;
         summary.kills += 1;
@@ -210,7 +210,7 @@ impl Era {
         Ok(())
     }
 
-    /// A server that panics or calls something an error has a bug, even if all is there.
+    /// Scans the server log for panics and errors, which are bugs even if no data was lost.
     fn look_into_log(&mut self) -> Result<()> {
         let mut file = fs::File::open(&self.log).context("opening the server's log")?;
         file.seek(SeekFrom::Start(self.log_read))?;
@@ -225,7 +225,7 @@ impl Era {
         Ok(())
     }
 
-    /// Stops its server, which must end well.
+    /// Stops the server, which must shut down cleanly.
     async fn end(mut self) -> Result<Sums> {
         self.node.take().context("a server was started")?.stop().await?;
         self.look_into_log()?;

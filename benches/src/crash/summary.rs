@@ -1,4 +1,4 @@
-//! What the crash test says at its end.
+//! Final report of the crash test.
 
 use super::ledger::Sums;
 use crate::units::{show_count, show_ns};
@@ -6,15 +6,15 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use std::{io::Write, time::Duration};
 
-/// Everything counted.
+/// Counters of a crash test run.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Summary {
     pub(super) seed: u64,
     pub(super) rounds: usize,
-    /// All, those during recovery too.
+    /// All kills, including those during recovery.
     pub(super) kills: usize,
     pub(super) kills_in_recovery: usize,
-    /// From each start until the server served.
+    /// Time from each restart until the server was ready.
     #[serde(skip)]
     pub(super) recoveries: Vec<Duration>,
     recovery_p50_s: f64,
@@ -29,12 +29,12 @@ impl Summary {
         Self { seed, ..Self::default() }
     }
 
-    /// Adds what the rounds on one directory have counted.
+    /// Adds the counts of one trial.
     pub(super) fn add(&mut self, more: Sums) {
         self.sums.add(more);
     }
 
-    /// To standard output.
+    /// Prints the report to standard output.
     pub(super) fn print(mut self, json: bool) -> Result<()> {
         self.recoveries.sort_unstable();
         let at = |share: f64| self.recoveries.get(((self.recoveries.len() - 1) as f64 * share) as usize).map_or(0.0, Duration::as_secs_f64);

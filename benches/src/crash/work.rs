@@ -1,6 +1,6 @@
-//! The load: workers that produce, read, commit, trim, and make and delete topics, each over a connection of its own, and enter into the
-//! ledger what they do before they do it. They outlive crashes: a round ends when they have been told to rest and all that they
-//! began is decided.
+//! The workload: workers that produce, consume, commit offsets, trim, and create and delete topics.
+//!
+//! Each worker has its own connection and enters every operation in the ledger before sending it. Workers survive server crashes. A round ends when they have been signalled to quiesce and all their operations have completed.
 
 use super::ledger::{Fate, Id, Ledger, Presence, Promise, Read, key, time_ms, value};
 use anyhow::{Context, Result};
@@ -18,25 +18,25 @@ use tokio::{sync::watch, time::sleep};
 
 /// The topic that a consumer group reads.
 pub(crate) const GROUPED: &str = "grouped";
-/// The topic of one partition, whose positions are committed from outside.
+/// The single-partition topic whose offsets are committed without group membership.
 pub(crate) const SINGLE: &str = "single";
-/// The topic whose beginning is deleted again and again.
+/// The topic that is trimmed repeatedly.
 pub(crate) const TRIMMED: &str = "trimmed";
 /// Partitions of [`TRIMMED`].
 const TRIMMED_PARTITIONS: u32 = 2;
-/// Topics that come and go.
+/// Topics that are repeatedly created and deleted.
 const FLEETING: [&str; 3] = ["fleeting-0", "fleeting-1", "fleeting-2"];
-/// Records that a producer may have undecided.
+/// Maximum number of records in flight per producer.
 const UNDECIDED_MAX: usize = 20_000;
 const MS: Duration = Duration::from_millis(1);
 
-/// What all workers share.
+/// State shared by all workers.
 #[derive(Clone, Default)]
 pub(crate) struct Shared {
     pub(crate) ledger: Arc<Mutex<Ledger>>,
-    /// Acks that a producer has waited for one by one: the moment right after an ack is one to be killed at.
+    /// Number of acks received by synchronous producers, used to kill the server right after an ack.
     pub(crate) lone_acks: watch::Sender<u64>,
-    /// True once workers should come to rest.
+    /// True once the workers should quiesce.
     pub(crate) rest: watch::Sender<bool>,
 }
 
@@ -50,7 +50,7 @@ impl Shared {
     }
 
     async fn resting(&self) {
-        // The sender is `self`.
+        // Cannot fail: `self` holds the sender.
         let _ = self.rest.subscribe().wait_for(|rest| *rest).await;
     }
 
@@ -59,7 +59,7 @@ impl Shared {
     }
 }
 
-/// One of them.
+/// One workload task, whose state persists across rounds.
 pub(crate) struct Worker {
     pub(crate) name: String,
     dice: SmallRng,
@@ -84,26 +84,26 @@ struct Produce {
     topics: Vec<(&'static str, u32)>,
     /// Waits for each ack before it sends again.
     lone: bool,
-    /// Others wait for less than this after each burst.
+    /// Maximum pause after each burst, unless `synchronous`.
     pause: Duration,
 }
 
-/// Who is to work.
+/// Configuration of the workers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crew {
-    /// Idempotent producers that wait for the disk, besides one that waits for each ack.
+    /// Number of idempotent acks=all producers, in addition to the synchronous one.
     pub(crate) producers: usize,
-    /// Producers that are promised less, too.
+    /// Whether to add producers with acks=1 and acks=0.
     pub(crate) weaker: bool,
     /// Partitions of the topic that a group reads.
     pub(crate) partitions: u32,
-    /// Old records are deleted now and then.
+    /// Whether old records are deleted periodically.
     pub(crate) trims: bool,
-    /// Members of that group.
+    /// Number of members of the consumer group.
     pub(crate) members: usize,
-    /// Producers wait for less than this after each burst.
+    /// Maximum producer pause after each burst.
     pub(crate) pause: Duration,
-    /// A connection whose oldest request has waited so long is given up.
+    /// Age of the oldest request at which a connection is closed.
     pub(crate) request_timeout: Duration,
 }
 
@@ -112,12 +112,12 @@ async fn connect(server: &str, name: &str, request_timeout: Duration) -> Result<
     client.connect().await.with_context(|| format!("connecting {name}"))
 }
 
-/// A client for checks.
+/// Connects the client used for audits.
 pub(crate) async fn auditor(server: &str, request_timeout: Duration) -> Result<Client> {
     connect(server, "auditor", request_timeout).await
 }
 
-/// Makes the topics that stay, and the workers. `server` is one or several, with commas between.
+/// Creates the permanent topics and the workers. `server` is a comma-separated list of addresses.
 pub(crate) async fn hire(server: &str, shared: &Shared, dice: &mut SmallRng, crew: &Crew) -> Result<Vec<Worker>> {
     let connect = |name: String| async move { connect(server, &name, crew.request_timeout).await };
     let admin = connect("foreman".into()).await?.admin();
@@ -168,7 +168,7 @@ pub(crate) async fn hire(server: &str, shared: &Shared, dice: &mut SmallRng, cre
     Ok(workers)
 }
 
-/// A topic whose records do not grow old.
+/// Returns a topic definition with unlimited retention.
 fn lasting(name: &str) -> NewTopic {
     NewTopic::new(name).set("retention.ms", "-1").if_not_exists()
 }
@@ -182,7 +182,7 @@ async fn producer(client: &Client, dice: &mut SmallRng, acks: Acks, once: bool) 
 }
 
 impl Worker {
-    /// Works until it is told to rest, and then until all it began is decided.
+    /// Runs until signalled to quiesce, then waits for outstanding operations.
     pub(crate) async fn work(mut self) -> Self {
         let (shared, dice) = (&self.shared, &mut self.dice);
         match &mut self.job {
@@ -219,7 +219,7 @@ impl Produce {
         self.decide(shared, &mut undecided, 0).await;
     }
 
-    /// Hands one record over.
+    /// Registers one record in the ledger and passes it to the producer.
     async fn send(&self, shared: &Shared, topic: &str, partition: u32) -> Option<(String, Id, Delivery)> {
         let (label, id) = {
             let mut ledger = shared.ledger();
@@ -239,7 +239,7 @@ impl Produce {
         }
     }
 
-    /// Enters what has been decided, and waits until no more than `keep` are undecided.
+    /// Records the outcomes of completed sends, and waits until at most `keep` are in flight.
     async fn decide(&self, shared: &Shared, undecided: &mut Undecided, keep: usize) {
         while let Some((label, id, delivery)) = undecided.pop_front() {
             let decided = match delivery.now() {
@@ -265,7 +265,7 @@ impl Produce {
     fn failed(&self, shared: &Shared, label: &str, id: Id, error: &Error) {
         let fate = if error.effect() == Effect::None { Fate::Refused } else { Fate::Unknown };
         shared.ledger().decided(label, id, fate);
-        // A topic that has just been made may not be known to every core, and one that was deleted is not known to any.
+        // The topic churn producer may fail: a new topic may not have reached every core yet, and a deleted one is unknown to all.
         if self.promise.durable && self.number < 1000 {
             shared.wrong(&format!("{label}: {id} was not delivered"), error);
         } else {
@@ -275,7 +275,7 @@ impl Produce {
     }
 }
 
-/// Takes what a consumer hands out into the ledger.
+/// Enters a consumed record in the ledger.
 fn see(shared: &Shared, record: &millpond_client::ConsumerRecord) {
     let mut ledger = shared.ledger();
     let label = ledger.label(&record.topic, record.partition);
@@ -283,7 +283,7 @@ fn see(shared: &Shared, record: &millpond_client::ConsumerRecord) {
     ledger.seen(&label, &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value });
 }
 
-/// Reads as it comes. What it gets of a partition is without gaps; what is trimmed may be gone.
+/// Consumes continuously and checks that offsets have no gaps, except in the trimmed topic.
 async fn read(consumer: &mut Consumer, due: &mut BTreeMap<u32, u64>, shared: &Shared) {
     loop {
         let next = tokio::select! {
@@ -307,13 +307,13 @@ async fn read(consumer: &mut Consumer, due: &mut BTreeMap<u32, u64>, shared: &Sh
     }
 }
 
-/// Reads as a member of a group, and commits how far it is.
+/// Consumes as a group member and commits its offsets.
 async fn group(consumer: &mut Consumer, partitions: u32, is_alone: bool, shared: &Shared, dice: &mut SmallRng) {
-    // What was committed of a partition when it was not ours yet: we must not begin before that.
+    // Offset committed for each partition before it was assigned to this member, which must not start below it.
     let mut committed = BTreeMap::new();
     while !shared.is_resting() {
         let acked = shared.ledger().acked("inside");
-        // Where nobody else commits, what was committed binds at any time.
+        // With no other member committing, the committed offset is always a lower bound.
         let ours = if is_alone { Vec::new() } else { consumer.assignment() };
         for partition in (0..partitions).filter(|n| !ours.iter().any(|(_, ours)| ours == n)) {
             let label = shared.ledger().label(GROUPED, partition);
@@ -339,7 +339,7 @@ async fn group(consumer: &mut Consumer, partitions: u32, is_alone: bool, shared:
         }
         let committing = consumer.commit_positions(positions.iter().map(|(_, position)| position.clone()));
         let began = Instant::now();
-        // A server that came back does not know its members: they join again.
+        // A commit may fail: a restarted server has forgotten the members, which then rejoin.
         if !positions.is_empty() && committing.await.is_ok() {
             let took = began.elapsed();
             positions.iter().for_each(|(label, (_, _, offset))| shared.ledger().committed("inside", label, *offset, took));
@@ -347,7 +347,7 @@ async fn group(consumer: &mut Consumer, partitions: u32, is_alone: bool, shared:
     }
 }
 
-/// Asks for positions: they are never behind what was committed before.
+/// Polls the committed offsets and checks that they never regress.
 async fn watch_positions(client: &Client, shared: &Shared, dice: &mut SmallRng) {
     while !shared.is_resting() {
         for group in ["inside", "outside"] {
@@ -368,7 +368,7 @@ async fn watch_positions(client: &Client, shared: &Shared, dice: &mut SmallRng) 
     }
 }
 
-/// Commits positions of a group that has no members, one after the other.
+/// Commits offsets sequentially for a group without members.
 async fn commit(client: &Client, last: &mut u64, shared: &Shared, dice: &mut SmallRng) {
     let label = shared.ledger().label(SINGLE, 0);
     while !shared.is_resting() {
@@ -394,7 +394,7 @@ async fn trim(client: &Client, shared: &Shared, dice: &mut SmallRng) {
         let partition = dice.random_range(0..TRIMMED_PARTITIONS);
         let label = shared.ledger().label(TRIMMED, partition);
         let end = shared.ledger().end(&label);
-        // All of it now and then, else what is old.
+        // Occasionally trim the whole log, otherwise a random prefix.
         let before = if dice.random_bool(0.2) { end } else { dice.random_range(0..=end) };
         shared.ledger().trimming(&label, before);
         match client.admin().delete_records(TRIMMED, partition, before).await {
@@ -404,7 +404,7 @@ async fn trim(client: &Client, shared: &Shared, dice: &mut SmallRng) {
     }
 }
 
-/// Makes topics, puts something into them, and deletes them again.
+/// Repeatedly creates topics, writes to them and deletes them.
 async fn fleet(client: &Client, produce: &mut Produce, shared: &Shared, dice: &mut SmallRng) {
     while !shared.is_resting() {
         let topic = FLEETING[dice.random_range(0..FLEETING.len())];

@@ -1,4 +1,4 @@
-//! Loading: every flight is handed to one idempotent producer in the order of the file; what becomes of each is noted.
+//! The demo's write phase: sends all flights in file order through one idempotent producer and records each ack.
 
 use super::{NUMBER, TOPIC, check::Ack};
 use crate::flights::Flight;
@@ -19,10 +19,10 @@ use tokio::{
 
 /// Batches are full at this size.
 const BATCH_BYTES: usize = 64 * 1024;
-/// Records that wait for their acks take so much memory at most: what is in flight when the server is killed.
+/// Memory limit for unacknowledged records, which bounds the data in flight when the server is killed.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// One record's way.
+/// The send time, ack time and ack of one record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Way {
     pub(super) handed: Instant,
@@ -30,12 +30,12 @@ pub(super) struct Way {
     pub(super) ack: Ack,
 }
 
-/// How far the load is.
+/// Progress of the write phase.
 #[derive(Debug)]
 pub(super) struct Counts {
     pub(super) handed: AtomicUsize,
     pub(super) acked: AtomicUsize,
-    /// Told once so many are acknowledged.
+    /// Number of acks at which `reached` is notified.
     pub(super) middle: usize,
     pub(super) reached: Notify,
 }
@@ -52,7 +52,7 @@ impl Counts {
 
 type Handed = (usize, Instant, Delivery);
 
-/// Loads all of them; each one's way, in the order of the input.
+/// Sends all flights and returns their traces in input order.
 pub(super) async fn load(
     client: Client,
     flights: Arc<Vec<Flight>>,
@@ -78,7 +78,7 @@ pub(super) async fn load(
         counts.handed.fetch_add(1, Ordering::Relaxed);
         let lane = lanes.get(delivery.partition() as usize).context("a partition that was not asked for")?;
         if lane.send((n, handed, delivery)).is_err() {
-            // Whoever waited has failed and says why.
+            // The ack task has failed; its error is returned below.
             break;
         }
     }

@@ -1,10 +1,12 @@
-//! The main job on real input: `millpond demo`.
+//! `millpond demo`: an end-to-end durability demonstration on real data.
 //!
-//! Starts a server, or a cluster of them, loads flights through the client keyed by flight, kills the server (of a cluster: the one that leads the first
-//! partition) with SIGKILL in the middle with records in flight, restarts it, lets the client finish, replays everything, from an offset, and from a date, and checks what was read against the
-//! input: every acknowledged record once, in order, with its bytes, and nothing else.
+//! Starts a server or a cluster and produces flights, keyed by flight number. Halfway through, with records in flight, it kills the server (in a cluster, the leader of the first partition) with SIGKILL, restarts it and lets the client finish. It then replays the topic from the start, from an offset and from a date. Every acknowledged record must appear once, in order and unchanged, and no other record may appear.
 //!
-//! In reading order: [`stage`] what serves · [`load`] · [`replay`] · [`check`] · [`table`] what is printed.
+//! - `servers`: the server or cluster
+//! - [`load`]: the write phase
+//! - [`replay`]: the read phase
+//! - [`check`]: comparison with the input
+//! - [`table`]: the final report
 
 mod check;
 mod load;
@@ -33,10 +35,10 @@ use table::Report;
 
 /// The topic.
 const TOPIC: &str = "flights";
-/// The header with a record's place in the input.
+/// The header with a record's input index.
 const NUMBER: &str = "n";
 
-/// Runs the demonstration. Its server and its directory are gone afterwards, however it ends.
+/// Runs the demo. The servers and, unless `--keep` is set, the directory are removed even on failure.
 pub(crate) fn run(args: &DemoArgs, common: &Common) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the demo")?;
     let report = runtime.block_on(async {
@@ -58,7 +60,7 @@ pub(crate) fn run(args: &DemoArgs, common: &Common) -> Result<()> {
     Ok(())
 }
 
-/// Tells what is being done.
+/// Prints progress to stderr.
 struct Voice {
     quiet: bool,
 }
@@ -80,25 +82,25 @@ impl Voice {
     }
 }
 
-/// A load with a crash in it.
+/// Result of the write phase, including the crash.
 struct Loaded {
     client: Client,
-    /// Servers that ran.
+    /// Number of servers.
     servers: usize,
     ways: Vec<Way>,
     took: Duration,
     crash: Crash,
 }
 
-/// The crash.
+/// Timing of the crash and recovery.
 struct Crash {
     killed: Instant,
-    /// When the server served again.
+    /// The time at which the restarted server was ready.
     ready: Instant,
     in_flight: usize,
-    /// From its second start until it served.
+    /// Time from the restart until the server was ready.
     recovery: Duration,
-    /// How long nobody served: not at all where others did.
+    /// Time with no server available; zero in a cluster.
     down: Duration,
 }
 
@@ -121,11 +123,11 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     Ok(report)
 }
 
-/// Loads all, with a kill in the middle.
+/// Produces all flights and kills a server halfway through.
 async fn load(stage: &mut Stage, flights: &Arc<Vec<Flight>>, partitions: usize, voice: &Voice) -> Result<Loaded> {
     let client = Client::builder().bootstrap(&stage.servers()).client_id("millpond-demo").request_timeout(Duration::from_secs(10));
     let client = client.connect().await.context("connecting")?;
-    // The flights are of 2013: they would be out of date at once.
+    // The flights are from 2013, so time-based retention would delete them immediately.
     let topic = NewTopic::new(TOPIC).partitions(u32::try_from(partitions).context("too many partitions")?).set("retention.ms", "-1");
     client.admin().create_topic(topic).await.context("creating the topic")?;
     let victim = stage.leader().await?;
@@ -141,7 +143,7 @@ async fn load(stage: &mut Stage, flights: &Arc<Vec<Flight>>, partitions: usize, 
             bail!("all {} records were acknowledged before the server could be killed: too few", flights.len());
         }
     };
-    // Where others serve, the load may end before this one does again.
+    // In a cluster, the write phase may finish before this server is ready again.
     let recovery = stage.start_again().await?;
     let ready = Instant::now();
     let down = if stage.is_alone() { ready - killed } else { Duration::ZERO };
@@ -151,7 +153,7 @@ async fn load(stage: &mut Stage, flights: &Arc<Vec<Flight>>, partitions: usize, 
     Ok(Loaded { client, servers: stage.servers_count(), ways, took: began.elapsed(), crash })
 }
 
-/// Kills a server once half of the records are acknowledged. When, and how many were in flight.
+/// Kills a server once half the records are acknowledged. Returns the kill time and the number of records in flight.
 async fn kill(stage: &mut Stage, victim: usize, counts: &Counts, bar: &ProgressBar, voice: &Voice) -> Result<(Instant, usize)> {
     counts.reached.notified().await;
     let in_flight = counts.in_flight();

@@ -1,4 +1,4 @@
-//! Replaying: all records from a position on, kept, so that checking them does not slow down the reading that is measured.
+//! The demo's read phase. Records are buffered, so that checking them does not slow the measured read.
 
 use super::{
     TOPIC,
@@ -10,10 +10,10 @@ use indicatif::ProgressBar;
 use millpond_client::{Client, ConsumerRecord, Position};
 use std::time::{Duration, Instant};
 
-/// Records between two looks at the bar.
+/// Records between progress bar updates.
 const STRIDE: usize = 4096;
 
-/// What was read.
+/// The records, size and duration of a replay.
 #[derive(Debug)]
 pub(super) struct Read {
     records: Vec<(ConsumerRecord, Option<Bytes>)>,
@@ -48,7 +48,7 @@ impl Read {
         self.records.len()
     }
 
-    /// For the check.
+    /// Returns the records in the form that the checker takes.
     pub(super) fn seen(&self) -> impl Iterator<Item = Seen<'_>> {
         self.records.iter().map(|(record, number)| Seen {
             partition: record.partition,

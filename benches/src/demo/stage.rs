@@ -1,4 +1,4 @@
-//! What serves the demonstration: one server, or a cluster of them.
+//! Controls the demo's server or cluster.
 
 use super::TOPIC;
 use crate::{
@@ -13,10 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A cluster is whole again within this time.
+/// Time allowed for the cluster to become healthy.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The single server or the cluster that the demo runs against.
 pub(super) enum Stage {
     One { spec: Box<NodeSpec>, node: Option<Box<Node>> },
     Many(Box<Cluster>),
@@ -32,7 +32,7 @@ impl fmt::Display for Stage {
 }
 
 impl Stage {
-    /// Starts all servers, and waits until they are one.
+    /// Starts all servers and waits until they are healthy.
     pub(super) async fn start(args: &DemoArgs, dir: &Path) -> Result<Self> {
         if args.nodes <= 1 {
             let spec = NodeSpec::new(args.program.as_deref(), dir, args.server_cpus.as_deref())?;
@@ -52,7 +52,7 @@ impl Stage {
         Ok(Self::Many(Box::new(cluster)))
     }
 
-    /// Where clients connect.
+    /// Returns the comma-separated bootstrap addresses.
     pub(super) fn servers(&self) -> String {
         match self {
             Self::One { spec, .. } => spec.listen.to_string(),
@@ -60,7 +60,7 @@ impl Stage {
         }
     }
 
-    /// How many servers there are.
+    /// Returns the number of servers.
     pub(super) fn servers_count(&self) -> usize {
         match self {
             Self::One { .. } => 1,
@@ -68,12 +68,12 @@ impl Stage {
         }
     }
 
-    /// Whether there is nobody else to serve.
+    /// Returns whether there is only one server.
     pub(super) fn is_alone(&self) -> bool {
         matches!(self, Self::One { .. })
     }
 
-    /// The server that leads the first partition, by its number.
+    /// Returns the index of the server that leads the first partition.
     pub(super) async fn leader(&self) -> Result<usize> {
         match self {
             Self::One { .. } => Ok(0),
@@ -81,12 +81,12 @@ impl Stage {
         }
     }
 
-    /// A server, as it is spoken of.
+    /// Returns a description of a server for progress messages.
     pub(super) fn name(&self, number: usize) -> String {
         if self.is_alone() { "the server".into() } else { format!("server {}, the leader of a partition,", number + 1) }
     }
 
-    /// Ends a server as a crash would.
+    /// Kills a server with SIGKILL.
     pub(super) async fn kill(&mut self, number: usize) -> Result<()> {
         match self {
             Self::One { node, .. } => node.take().context("it was started")?.kill(),
@@ -94,7 +94,7 @@ impl Stage {
         }
     }
 
-    /// Starts what is down; how long that took.
+    /// Restarts the servers that are down and returns the time taken.
     pub(super) async fn start_again(&mut self) -> Result<Duration> {
         match self {
             Self::One { spec, node } => {
@@ -111,7 +111,7 @@ impl Stage {
         }
     }
 
-    /// Waits until all servers have what they should have.
+    /// Waits until all replicas have caught up.
     pub(super) async fn settle(&self) -> Result<()> {
         match self {
             Self::One { .. } => Ok(()),
@@ -119,7 +119,7 @@ impl Stage {
         }
     }
 
-    /// Fails if a server has ended by itself.
+    /// Fails if a server has exited unexpectedly.
     pub(super) async fn check(&mut self) -> Result<()> {
         match self {
             Self::One { node, .. } => match node.as_mut().and_then(|node| node.ended()) {

@@ -1,4 +1,4 @@
-//! What the demonstration says at its end.
+//! Final report of the demo.
 
 use super::{Loaded, check::Differences, load::Way, replay::Read};
 use crate::{
@@ -9,28 +9,28 @@ use crate::{
 use serde::Serialize;
 use std::time::Duration;
 
-/// Everything that it measured.
+/// Measurements of a demo run.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     input: String,
-    /// Servers that ran, one or a cluster.
+    /// Number of servers.
     servers: usize,
     records: usize,
-    /// Of keys and values.
+    /// Total size of keys and values.
     bytes: u64,
-    /// From the first record handed over to the last ack, the crash included.
+    /// Time from the first send to the last ack, including the crash.
     load_s: f64,
-    /// The same without the time in which there was no server.
+    /// Write throughput, excluding the time with no server available.
     records_per_s: f64,
     bytes_per_s: f64,
-    /// From handing over to the ack, of records that saw nothing of the crash.
+    /// Median ack latency of the records unaffected by the crash.
     ack_p50_ns: u64,
     ack_p99_ns: u64,
-    /// Records handed over and not acknowledged when the server was killed.
+    /// Records sent but not acknowledged when the server was killed.
     in_flight_at_kill: usize,
-    /// The longest that a record had to wait for its ack.
+    /// Maximum ack latency of all records.
     ack_max_ns: u64,
-    /// From the start of the second server until it served.
+    /// Time from the restart until the server was ready.
     recovery_s: f64,
     replays: Vec<ReplayRow>,
     pub(super) differences: u64,
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_the_samples() {
+    fn percentiles_use_nearest_rank() {
         let waits: Vec<Duration> = (1..=200).map(Duration::from_nanos).collect();
         assert_eq!((percentile(&waits, 0.5), percentile(&waits, 0.99), percentile(&[], 0.5)), (100, 198, 0));
     }

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_spread_of_times() {
+fn percentiles_use_nearest_rank() {
     let times: Vec<Duration> = (1..=100).rev().map(Duration::from_secs).collect();
     let spread = Spread::of(&times);
     assert_eq!((spread.count, spread.p50_s, spread.p99_s, spread.max_s), (100, 50.0, 99.0, 100.0));

@@ -8,13 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The name of the file with all of them.
+/// File name of the full data set.
 const FILE: &str = "flights.ndjson.zst";
-/// Where it lies beside a checkout.
+/// Directory of the full data set, relative to a checkout.
 const SHARED: &str = "../shared/data";
-/// What is always at hand: the first 16,000 of them.
+/// Built-in sample: the first 16,000 flights.
 const SAMPLE: &[u8] = include_bytes!("../../data/flights-sample.ndjson.zst");
-/// What a zstd frame begins with.
+/// Magic number of a zstd frame.
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// Longest line, in bytes.
 const LINE_BYTES_MAX: u64 = 1 << 20;
@@ -22,9 +22,9 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Flight {
-    /// When it was to leave, in milliseconds since 1970.
+    /// Scheduled departure, in milliseconds since 1970.
     pub(crate) time_ms: i64,
-    /// Its number, such as `UA1545`: the key.
+    /// The flight number, such as `UA1545`, used as the record key.
     pub(crate) key: Box<str>,
     /// The whole line: the value.
     pub(crate) line: Box<str>,
@@ -37,7 +37,7 @@ impl Flight {
     }
 }
 
-/// What is read out of a line.
+/// The fields parsed from a line.
 #[derive(Deserialize)]
 struct Head<'a> {
     ts: &'a str,
@@ -45,7 +45,7 @@ struct Head<'a> {
     key: std::borrow::Cow<'a, str>,
 }
 
-/// Where flights come from.
+/// Source of the flight data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     File(PathBuf),
@@ -62,7 +62,7 @@ impl std::fmt::Display for Source {
 }
 
 impl Source {
-    /// The file that was named, else that beside the checkout, else the sample.
+    /// Returns the given file, else the data set next to the checkout, else the built-in sample.
     pub(crate) fn find(named: Option<&Path>) -> Self {
         if let Some(path) = named {
             return Self::File(path.to_owned());
@@ -71,7 +71,7 @@ impl Source {
         if beside.is_file() { Self::File(beside) } else { Self::Sample }
     }
 
-    /// All of them, at most `max`, in the order of the file.
+    /// Loads at most `max` flights in file order.
     pub(crate) fn load(&self, max: usize) -> Result<Vec<Flight>> {
         let doing = || format!("reading flights from {self}");
         let flights = match self {

@@ -28,7 +28,7 @@ fn all_four_measurements_move_bytes_and_leave_nothing_behind() {
 }
 
 #[test]
-fn sizes_that_do_not_fit_are_refused() {
+fn invalid_sizes_are_rejected() {
     let dir = tempfile::tempdir_in(".").expect("a directory");
     let good = spec(dir.path());
     for wrong in [

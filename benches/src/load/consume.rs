@@ -1,4 +1,4 @@
-//! Consumers: following the end, or reading in bulk.
+//! Consumer load: tailing the log or reading it in bulk.
 
 use super::{Measured, Window, Work, all, produce::arrived, unshare};
 use crate::{
@@ -12,25 +12,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Followers read on for at most so long after the window, for what was sent in it.
+/// Maximum time that tailing consumers keep reading after the window, to receive the records sent within it.
 const FOLLOW_ON: Duration = Duration::from_secs(3);
 
-/// Consumers.
+/// A consumer workload.
 #[derive(Clone, Debug)]
 pub struct Consume<S> {
-    /// From what.
+    /// The system under test.
     pub system: S,
-    /// Which.
+    /// The topics to read.
     pub topics: Vec<Topic>,
-    /// Connections in all.
+    /// Total number of connections.
     pub connections: usize,
-    /// How.
+    /// The read mode.
     pub reading: Reading,
-    /// Bytes to ask for at a time.
+    /// Bytes per fetch.
     pub fetch_bytes: usize,
     /// Check checksums.
     pub verify: bool,
-    /// For followers: what is sent, and since when its stamps count.
+    /// For tailing consumers: the shape of the batches and the origin of their timestamps.
     pub stamps: Option<(Shape, Instant)>,
 }
 
@@ -98,7 +98,7 @@ async fn read(
         let over = match reading {
             Reading::Once { .. } => false,
             Reading::Again { .. } => now >= end,
-            // Only once what was sent in the window must have come.
+            // Stop only once all records sent in the window must have arrived.
             Reading::Follow => now >= end || (now >= window.to && chunk.bytes == 0),
         };
         if over || chunk.over {

@@ -1,8 +1,10 @@
-//! Driving a system: threads, connections, and the window that is measured.
+//! The load generator: threads, connections and the measurement window.
 //!
-//! Each thread of the generator is bound to a CPU and runs its connections on a current-thread runtime. All open their
-//! connections first; then one moment is chosen at which all begin. In reading order: [`produce`] closed and open loop ·
-//! [`consume`] following and bulk · [`pace`] the intended send times of an open loop.
+//! Each thread is pinned to a CPU and runs its connections on a current-thread runtime. All threads first open their connections and then start at the same instant.
+//!
+//! - [`produce`]: closed-loop and open-loop producers
+//! - [`consume`]: tailing and bulk consumers
+//! - `schedule`: the intended send times of an open loop
 
 pub mod consume;
 pub mod pace;
@@ -20,25 +22,25 @@ use std::{
 };
 use tokio::task::LocalSet;
 
-/// From all connections open to the beginning.
+/// Delay between opening the last connection and starting the run.
 const RUN_UP: Duration = Duration::from_millis(20);
-/// An answer that takes longer than this after the end of the run is an error.
+/// Time allowed for outstanding responses after the end of the run.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long, and where.
+/// Duration and CPU placement of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Before measuring.
+    /// Time before the measurement starts.
     pub warm_up: Duration,
-    /// Measured.
+    /// Length of the measurement window.
     pub duration: Duration,
-    /// CPUs of the generator, one thread each; empty for one thread anywhere.
+    /// CPUs of the generator, one thread each; empty for one unpinned thread.
     pub cpus: Vec<usize>,
-    /// Give way to all others on the same CPUs.
+    /// Whether the threads run at the lowest scheduling priority.
     pub humble: bool,
 }
 
-/// When a run begins, is measured, and ends.
+/// The start time and measurement window of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     /// Sending begins.
@@ -49,17 +51,17 @@ pub struct Window {
     pub to: Instant,
 }
 
-/// What one thread, or all, measured.
+/// Measurements of one thread, or of all threads merged.
 pub struct Measured {
-    /// Requests: latency from the intended send time to the answer.
+    /// Request throughput, and latency from the intended send time to the response.
     pub requests: Recorder,
-    /// From the intended send time of a batch to a reader's hands; empty if nobody followed.
+    /// Latency from a batch's intended send time to its arrival at a consumer; empty without tailing consumers.
     pub end_to_end: Histogram<u64>,
-    /// How late the generator itself was.
+    /// Scheduling delay of the generator itself.
     pub late: Histogram<u64>,
-    /// Requests that the system took nothing of, for want of room.
+    /// Requests rejected because the system was overloaded.
     pub refused: u64,
-    /// When the last connection had nothing left to do.
+    /// The time at which the last connection finished.
     pub ended: Instant,
 }
 
@@ -79,30 +81,30 @@ impl Measured {
     }
 }
 
-/// What is run on each thread.
+/// A workload that the generator runs on each thread.
 pub trait Work: Sync {
     /// An open connection.
     type Open;
 
-    /// Connections in all.
+    /// Returns the total number of connections.
     fn connections(&self) -> usize;
 
     /// Opens connection `number`.
     fn open(&self, number: usize) -> impl Future<Output = Result<Self::Open>>;
 
-    /// Runs the connections of one thread, numbered, to the end.
+    /// Runs one thread's numbered connections to completion.
     fn run(&self, open: Vec<(usize, Self::Open)>, window: Window) -> impl Future<Output = Result<Measured>>;
 
-    /// The window may be longer than planned, for work that ends by itself.
+    /// Returns whether the workload runs until its data is exhausted, which may exceed the planned window.
     fn ends_by_itself(&self) -> bool {
         false
     }
 }
 
-/// Runs it on the plan's threads; `began` is called once all connections are open, with the window.
+/// Runs `work` on the plan's threads. Calls `began` with the window once all connections are open.
 ///
 /// # Errors
-/// The first thing that went wrong on any thread.
+/// The first error of any thread.
 pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result<Measured> {
     let cpus: Vec<Option<usize>> = if plan.cpus.is_empty() { vec![None] } else { plan.cpus.iter().copied().map(Some).collect() };
     let threads = cpus.len().min(work.connections());
@@ -127,7 +129,7 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
             let begin = Instant::now() + RUN_UP;
             let window = Window { begin, from: begin + plan.warm_up, to: begin + plan.warm_up + plan.duration };
             for start in &starts {
-                // A thread that ended meanwhile says why below.
+                // If the thread has exited, its error is returned below.
                 let _ = start.send(window);
             }
             began(window);
@@ -146,20 +148,20 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
     })
 }
 
-/// Producers and followers over the same window, on the same threads.
+/// Producers and tailing consumers that share a window and threads.
 #[derive(Clone, Debug)]
 pub struct Both<A, B> {
-    /// Their requests are counted.
+    /// Source of the request measurements.
     pub producers: A,
-    /// Their times from end to end are counted.
+    /// Source of the end-to-end latencies.
     pub followers: B,
 }
 
-/// A connection of either.
+/// A producer or consumer connection.
 pub enum Either<A, B> {
-    /// Sends.
+    /// A producer connection.
     Producer(A),
-    /// Reads.
+    /// A tailing consumer connection.
     Follower(B),
 }
 
@@ -171,7 +173,7 @@ impl<A: Work, B: Work> Work for Both<A, B> {
     }
 
     async fn open(&self, number: usize) -> Result<Self::Open> {
-        // Followers first: they are there before anything is sent.
+        // Open the consumers first, so that they are connected before anything is sent.
         match number.checked_sub(self.followers.connections()) {
             None => Ok(Either::Follower(self.followers.open(number).await?)),
             Some(number) => Ok(Either::Producer(self.producers.open(number).await?)),
@@ -215,14 +217,14 @@ fn on_thread<W: Work>(
             match work.open(connection).await {
                 Ok(one) => open.push((connection, one)),
                 Err(error) => {
-                    // Nobody listens any more only if another thread failed as well.
+                    // The receiver is gone only if another thread has failed too.
                     let _ = ready.send(false);
                     return Err(error);
                 }
             }
         }
         let _ = ready.send(true);
-        // Blocks this thread's runtime, on which nothing happens yet.
+        // Blocks this thread's runtime, which has no other tasks yet.
         let Ok(window) = started.recv() else { return Ok(None) };
         tokio::time::sleep_until(window.begin.into()).await;
         let measured = work.run(open, window);
@@ -237,7 +239,7 @@ fn on_thread<W: Work>(
     })
 }
 
-/// Runs one future per connection, side by side; the first error ends all.
+/// Runs one future per connection concurrently; the first error cancels the rest.
 async fn all<F: Future<Output = Result<()>> + 'static>(futures: Vec<F>) -> Result<()> {
     let mut tasks = tokio::task::JoinSet::new();
     for future in futures {
@@ -249,7 +251,7 @@ async fn all<F: Future<Output = Result<()>> + 'static>(futures: Vec<F>) -> Resul
     Ok(())
 }
 
-/// Takes a value out of an `Rc` that everyone else has let go.
+/// Unwraps an `Rc` that has no other owners.
 fn unshare<T>(shared: Rc<std::cell::RefCell<T>>) -> Result<T> {
     Rc::try_unwrap(shared).map(std::cell::RefCell::into_inner).ok().context("a connection's task outlived the run")
 }

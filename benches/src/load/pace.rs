@@ -1,8 +1,6 @@
 //! The intended send times of an open loop.
 //!
-//! One task per thread has a timer that is exact to microseconds and hands due moments to the connections; a connection that is
-//! busy finds them in its queue later, and its latencies count from them all the same. That is what keeps the figures free of
-//! coordinated omission.
+//! One task per thread uses a microsecond timer to dispatch send times to the connections. A busy connection takes them from its queue later, but its latencies still count from the intended times. This avoids coordinated omission.
 
 use super::Window;
 use crate::{args::Arrivals, measure::record, sys::Timer};
@@ -17,10 +15,10 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Moments handed out between two looks at the clock, before others on the thread get their turn.
+/// Maximum number of send times dispatched before yielding and reading the clock again.
 const AT_ONCE: usize = 64;
 
-/// The moments at which one connection is to send.
+/// One connection's queue of send times that are due.
 #[derive(Debug, Default)]
 pub struct Due {
     moments: RefCell<VecDeque<Instant>>,
@@ -29,22 +27,22 @@ pub struct Due {
 }
 
 impl Due {
-    /// The next moment that has come.
+    /// Takes the next due send time.
     pub fn pop(&self) -> Option<Instant> {
         self.moments.borrow_mut().pop_front()
     }
 
-    /// Whether none has come that was not taken.
+    /// Returns whether no send is due.
     pub fn is_empty(&self) -> bool {
         self.moments.borrow().is_empty()
     }
 
-    /// Whether no more will come.
+    /// Returns whether the schedule has ended and the queue is empty.
     pub fn is_over(&self) -> bool {
         self.over.get() && self.is_empty()
     }
 
-    /// Returns when there may be another, or none will come.
+    /// Waits until a send may be due or the schedule has ended.
     pub async fn changed(&self) {
         if self.is_empty() && !self.over.get() {
             self.changed.notified().await;
@@ -52,7 +50,7 @@ impl Due {
     }
 }
 
-/// Draws the gaps between moments.
+/// Generates the intervals between sends.
 pub(super) struct Gaps {
     mean_ns: f64,
     arrivals: Arrivals,
@@ -60,12 +58,12 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// So many moments per second.
+    /// Creates a generator for `per_s` sends per second.
     pub(super) fn new(per_s: f64, arrivals: Arrivals, seed: u64) -> Self {
         Self { mean_ns: 1e9 / per_s, arrivals, rng: SmallRng::seed_from_u64(seed) }
     }
 
-    /// From one moment to the next, in ns.
+    /// Returns the next interval in nanoseconds.
     pub(super) fn next_ns(&mut self) -> f64 {
         match self.arrivals {
             Arrivals::Even => self.mean_ns,
@@ -73,7 +71,7 @@ impl Gaps {
         }
     }
 
-    /// Whose turn it is: one after the other, or anyone's.
+    /// Picks the connection for send `n`, round-robin or at random.
     fn whose(&mut self, n: u64, of: usize) -> usize {
         match self.arrivals {
             Arrivals::Even => (n % of as u64) as usize,
@@ -82,7 +80,7 @@ impl Gaps {
     }
 }
 
-/// Hands out moments until the window ends. `late` learns how late each was handed out.
+/// Dispatches send times until the window ends, and records each dispatch delay in `late`.
 pub(super) async fn hand_out(mut gaps: Gaps, window: Window, connections: Vec<Rc<Due>>, late: Rc<RefCell<Histogram<u64>>>) -> Result<()> {
     let timer = Timer::new().context("making a timer")?;
     let (mut at_ns, mut n) = (gaps.next_ns(), 0_u64);

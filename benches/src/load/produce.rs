@@ -1,5 +1,4 @@
-//! Producers, in closed loop (a window of requests that is always full) or open loop (at intended moments, whatever the system
-//! does).
+//! Producer load, in a closed loop (a fixed number of requests in flight) or an open loop (scheduled send times, independent of the responses).
 
 use super::{
     Measured, Window, Work, all,
@@ -15,49 +14,50 @@ use crate::{
 use anyhow::{Result, ensure};
 use std::{cell::RefCell, rc::Rc, time::Instant};
 
-/// Requests under way per connection in open loop: far more than a system that keeps up ever needs. Past it, moments wait in
-/// the generator, and count from when they were to be sent.
+/// Maximum requests in flight per connection in an open loop, far more than a system that keeps up needs.
+///
+/// Further sends queue in the generator; their latency still counts from the intended time.
 const OPEN_IN_FLIGHT: usize = 256;
 
-/// When to send.
+/// Closed-loop or open-loop sending.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// As soon as there is room in a window of so many requests per connection.
+    /// Sends whenever a connection has fewer than `in_flight` requests outstanding.
     Closed {
-        /// The window.
+        /// Requests in flight per connection.
         in_flight: usize,
     },
-    /// At intended moments.
+    /// Sends at scheduled times.
     Open {
         /// Batches per second, all connections together.
         per_s: f64,
-        /// How moments are spaced.
+        /// Distribution of the send times.
         arrivals: Arrivals,
     },
 }
 
-/// Producers.
+/// A producer workload.
 #[derive(Clone, Debug)]
 pub struct Produce<S> {
-    /// To what.
+    /// The system under test.
     pub system: S,
-    /// Where.
+    /// The topics to write to.
     pub topics: Vec<Topic>,
-    /// What.
+    /// The shape of the batches.
     pub shape: Shape,
-    /// Connections in all.
+    /// Total number of connections.
     pub connections: usize,
-    /// When.
+    /// Closed or open loop.
     pub pace: Pace,
-    /// What an ack means.
+    /// Acknowledgement level.
     pub acks: Acks,
-    /// With producer ids.
+    /// Whether the producers are idempotent.
     pub idempotent: bool,
-    /// Closed loop: a connection that was stalled would have sent one per this interval; add those.
+    /// Expected send interval for correcting coordinated omission in a closed loop: a stall adds one sample per interval.
     pub correct_omission: Option<std::time::Duration>,
     /// See [`ProducerSpec::stamp_since`].
     pub stamp_since: Option<Instant>,
-    /// Send so many bytes in all and end, rather than with the window. Closed loop only.
+    /// Total bytes to send, instead of running until the window ends. Closed loop only.
     pub bytes_all: Option<u64>,
 }
 
@@ -113,7 +113,7 @@ impl<S: System> Work for Produce<S> {
     }
 }
 
-/// Whose turn it is among a connection's partitions: one after the other, or, with keys, as often as their keys come.
+/// Picks among a connection's partitions: round-robin or, with keys, by the key distribution.
 struct Lanes {
     picker: Picker,
     lanes: u64,
@@ -142,7 +142,7 @@ struct Sender<P> {
 }
 
 impl<P: Producer> Sender<P> {
-    /// Keeps `in_flight` requests under way until the window ends or all bytes are sent.
+    /// Keeps `in_flight` requests outstanding until the window ends or all bytes are sent.
     async fn closed(mut self, in_flight: usize) -> Result<()> {
         let mut slots = vec![self.window.begin; in_flight];
         let mut free: Vec<usize> = (0..in_flight).collect();
@@ -169,7 +169,7 @@ impl<P: Producer> Sender<P> {
         }
     }
 
-    /// Sends when it is due.
+    /// Sends a batch at each scheduled time.
     async fn open(mut self, due: Rc<Due>) -> Result<()> {
         let mut slots = vec![self.window.begin; OPEN_IN_FLIGHT];
         let mut free: Vec<usize> = (0..OPEN_IN_FLIGHT).collect();
@@ -222,10 +222,10 @@ impl<P: Producer> Sender<P> {
 }
 
 impl<S> Produce<S> {
-    /// Refuses what makes no sense.
+    /// Validates the workload.
     ///
     /// # Errors
-    /// With the reason.
+    /// If a parameter is out of range or the parameters conflict.
     pub fn check(&self) -> Result<()> {
         ensure!(self.connections >= 1 && !self.topics.is_empty(), "a run needs a connection and a topic");
         if let Pace::Closed { in_flight } = self.pace {
@@ -236,7 +236,7 @@ impl<S> Produce<S> {
     }
 }
 
-/// Counts stamps that arrived.
+/// Records the end-to-end latency of each received timestamp that lies within the window.
 pub(super) fn arrived(measured: &mut Measured, since: Instant, window: &Window, stamps: &[u64]) {
     let now = Instant::now();
     for ns in stamps {

@@ -50,14 +50,14 @@ fn a_closed_loop_counts_what_it_sent() {
     assert!(totals.requests > 50, "{totals:?}");
     assert_eq!(totals.records, 4 * totals.requests);
     assert!(totals.bytes > 4000 * totals.requests);
-    // What was sent in the warm-up is stored too, but not counted.
+    // Records sent during the warm-up are stored but not counted.
     assert!(stored(&mock) >= totals.records);
     assert_eq!(measured.refused, 0);
     assert!(mock.state().topics["t"].iter().all(|p| !p.batches.is_empty()), "every partition got some");
 }
 
 #[test]
-fn a_number_of_bytes_is_sent_and_read_back_to_the_last_record() {
+fn byte_limited_run_is_read_back_completely() {
     let mock = Mock::start();
     let mut work = produce(&mock, 4, Pace::Closed { in_flight: 8 });
     work.bytes_all = Some(2_000_000);
@@ -78,7 +78,7 @@ fn a_number_of_bytes_is_sent_and_read_back_to_the_last_record() {
 }
 
 #[test]
-fn reading_again_and_again_fills_the_window() {
+fn repeated_reads_fill_the_window() {
     let mock = Mock::start();
     let mut work = produce(&mock, 1, Pace::Closed { in_flight: 8 });
     work.bytes_all = Some(100_000);
@@ -97,10 +97,10 @@ fn reading_again_and_again_fills_the_window() {
 }
 
 #[test]
-fn an_open_loop_keeps_its_rate_and_a_stall_counts_for_all_that_were_to_be_sent_in_it() {
+fn open_loop_keeps_its_rate_and_avoids_coordinated_omission() {
     let mock = Mock::start();
     let work = produce(&mock, 1, Pace::Open { per_s: 1000.0, arrivals: Arrivals::Even });
-    // One answer takes 200 ms. A closed loop of one would see one slow request; here all those due meanwhile are late.
+    // One response takes 200 ms. A closed loop with one request in flight would record one slow request; here every request due during the stall is late.
     mock.state().stalls = vec![200 * MS];
     let measured = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(600 * MS) }, |_| ()).expect("it runs");
     let sent = measured.requests.latency().len();
@@ -112,7 +112,7 @@ fn an_open_loop_keeps_its_rate_and_a_stall_counts_for_all_that_were_to_be_sent_i
 }
 
 #[test]
-fn a_follower_sees_every_batch_that_was_to_be_sent_in_the_window() {
+fn tailing_consumer_sees_every_batch_scheduled_in_the_window() {
     let mock = Mock::start();
     let mut work = produce(&mock, 2, Pace::Open { per_s: 500.0, arrivals: Arrivals::Poisson });
     let since = Instant::now();
@@ -133,19 +133,19 @@ fn a_follower_sees_every_batch_that_was_to_be_sent_in_the_window() {
 }
 
 #[test]
-fn what_the_server_has_no_room_for_is_counted_apart() {
+fn overload_rejections_are_counted_separately() {
     let mock = Mock::start();
     let mut work = produce(&mock, 1, Pace::Closed { in_flight: 1 });
     work.idempotent = false;
     mock.state().overloaded = 7;
     let measured = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(100 * MS) }, |_| ()).expect("it runs");
     assert_eq!(measured.refused, 7);
-    // The last one may have been answered after the window.
+    // The last response may have arrived after the window.
     assert!((0..=4).contains(&(stored(&mock) - measured.requests.totals().records)));
 }
 
 #[test]
-fn a_connection_that_does_not_open_is_the_error() {
+fn connection_setup_error_fails_the_run() {
     let mock = Mock::start();
     let mut work = produce(&mock, 3, Pace::Closed { in_flight: 1 });
     work.topics = vec![Topic { name: "missing".into(), partitions: 1 }];
@@ -154,7 +154,7 @@ fn a_connection_that_does_not_open_is_the_error() {
 }
 
 #[test]
-fn arrivals_at_random_come_as_often_as_even_ones() {
+fn poisson_and_even_arrivals_have_the_same_rate() {
     for arrivals in [Arrivals::Even, Arrivals::Poisson] {
         let mut gaps = Gaps::new(1000.0, arrivals, 7);
         let sum: f64 = (0..20_000).map(|_| gaps.next_ns()).sum();
@@ -163,7 +163,7 @@ fn arrivals_at_random_come_as_often_as_even_ones() {
 }
 
 #[test]
-fn moments_go_round_the_connections_and_none_is_handed_out_early() {
+fn send_times_are_dispatched_round_robin_and_never_early() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let begin = Instant::now();

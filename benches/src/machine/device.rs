@@ -1,7 +1,6 @@
 //! The block device under a directory: its name, and its counters (Documentation/block/stat.rst of the kernel).
 //!
-//! Flushes per ack tell what durability was really bought: an ack that no flush went before is not on the disk. The
-//! counters are the device's, so that others who use it count too.
+//! Cache flushes per ack show the actual durability: a write acknowledged without a flush is not durable. The counters cover the whole device, including I/O by other processes.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -16,7 +15,7 @@ pub struct Device {
     sys: PathBuf,
 }
 
-/// Its counters at one moment, or the difference of two.
+/// A sample of a device's I/O counters, or the difference of two samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Reads that reached the device.
@@ -35,11 +34,11 @@ impl Counters {
     fn parse(text: &str) -> Option<Self> {
         let fields: Vec<u64> = text.split_ascii_whitespace().map_while(|n| n.parse().ok()).collect();
         let at = |n: usize| fields.get(n).copied();
-        // Sectors in these files are of 512 bytes, whatever the device has.
+        // These files count 512-byte sectors regardless of the device's sector size.
         Some(Self { reads: at(0)?, read_bytes: at(2)? * 512, writes: at(4)?, written_bytes: at(6)? * 512, flushes: at(15)? })
     }
 
-    /// What was counted since `before`.
+    /// Returns the change since `before`.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
         Self {
@@ -53,7 +52,7 @@ impl Counters {
 }
 
 impl Device {
-    /// The device that a directory lies on; `None` where the kernel shows none (tmpfs, overlays, network file systems).
+    /// Returns the device that holds `path`, or `None` if the kernel shows none (tmpfs, overlays, network file systems).
     pub fn under(path: &Path) -> io::Result<Option<Self>> {
         let dev = fs::metadata(path)?.dev();
         let sys = PathBuf::from(format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev)));
@@ -64,13 +63,13 @@ impl Device {
         Ok(device.counters().is_some().then_some(device))
     }
 
-    /// Its counters now; `None` where the kernel does not count flushes (before 5.5).
+    /// Reads the counters. Returns `None` on kernels before 5.5, which do not count flushes.
     #[must_use]
     pub fn counters(&self) -> Option<Counters> {
         Counters::parse(&fs::read_to_string(self.sys.join("stat")).ok()?)
     }
 
-    /// What is under the directory, for people: name, model, scheduler, write cache.
+    /// Returns a human-readable description: name, model, scheduler and write cache.
     #[must_use]
     pub fn describe(&self) -> String {
         let read = |name: &str| fs::read_to_string(self.sys.join(name)).ok().map(|text| text.trim().to_owned());

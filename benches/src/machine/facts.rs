@@ -1,4 +1,4 @@
-//! What a result must say about where it comes from.
+//! The environment recorded with each result.
 
 use super::device::Device;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use std::{fs, path::Path};
 pub struct Facts {
     /// The harness and its version.
     pub version: String,
-    /// The commit that it was built from, where whoever built it said so in `MILLPOND_COMMIT`.
+    /// The source commit, if `MILLPOND_COMMIT` was set at build time.
     pub commit: Option<String>,
     /// Kernel release.
     pub kernel: String,
@@ -17,13 +17,13 @@ pub struct Facts {
     pub cpu: String,
     /// CPUs that this process may use.
     pub cpus: usize,
-    /// Memory in RAM, in bytes.
+    /// Total RAM in bytes.
     pub memory_bytes: u64,
-    /// Whether a hypervisor is below the kernel.
+    /// Whether the machine runs under a hypervisor.
     pub virtual_machine: bool,
-    /// The disk under the data.
+    /// The disk that holds the data.
     pub disk: Option<String>,
-    /// The file system on it.
+    /// The file system that holds the data.
     pub file_system: Option<String>,
     /// The command line.
     pub command: String,
@@ -36,7 +36,7 @@ fn first_of(text: &str, name: &str) -> Option<String> {
     Some(line.split_once(':')?.1.trim().to_owned())
 }
 
-/// The type of the file system that a path lies on: that of the longest mount point above it.
+/// Returns the file system type of the longest mount point that contains `path`.
 fn file_system(mounts: &str, path: &Path) -> Option<String> {
     let path = fs::canonicalize(path).ok()?;
     let rows = mounts.lines().filter_map(|line| {
@@ -47,7 +47,7 @@ fn file_system(mounts: &str, path: &Path) -> Option<String> {
 }
 
 impl Facts {
-    /// Reads them; what cannot be read stays empty. `data` is a directory on the disk in question.
+    /// Collects the facts, leaving unavailable ones empty. `data` is a directory on the measured disk.
     #[must_use]
     pub fn read(data: &Path, started_ms: u64) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();

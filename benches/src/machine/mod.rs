@@ -1,4 +1,4 @@
-//! The machine under a measurement: what it is ([`facts`]), what its disk did ([`device`]), what processes used ([`usage`]).
+//! Information about the benchmark machine: its description ([`facts`]), disk counters ([`device`]) and process resource usage ([`usage`]).
 
 pub mod device;
 pub mod facts;

@@ -9,40 +9,40 @@ const TICKS_PER_S: f64 = 100.0;
 /// CPU time, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cpu {
-    /// In our code.
+    /// User time.
     pub user_s: f64,
-    /// In the kernel on our behalf.
+    /// System time.
     pub system_s: f64,
 }
 
 impl Cpu {
-    /// Both together.
+    /// Returns user plus system time.
     #[must_use]
     pub fn total_s(self) -> f64 {
         self.user_s + self.system_s
     }
 
-    /// What was used since `before`.
+    /// Returns the CPU time used since `before`.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
         Self { user_s: (self.user_s - before.user_s).max(0.0), system_s: (self.system_s - before.system_s).max(0.0) }
     }
 }
 
-/// One look at a process.
+/// A sample of a process's resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Process {
-    /// All threads.
+    /// CPU time of all threads.
     pub cpu: Cpu,
-    /// Threads by name; those of one name together.
+    /// CPU time summed by thread name.
     pub threads: BTreeMap<String, Cpu>,
-    /// Memory in RAM, in bytes.
+    /// Resident set size in bytes.
     pub rss_bytes: u64,
-    /// The most that it ever was, in bytes.
+    /// Peak resident set size in bytes.
     pub rss_peak_bytes: u64,
 }
 
-/// The name and CPU time in a line of `stat`. The name is in parentheses and may hold some itself.
+/// Parses the name and CPU time from a `stat` line. The name is in parentheses and may contain more of them.
 fn stat(line: &str) -> Option<(String, Cpu)> {
     let (head, tail) = line.rsplit_once(')')?;
     let name = head.split_once('(')?.1;
@@ -58,7 +58,7 @@ fn status_bytes(status: &str, name: &str) -> u64 {
 }
 
 impl Process {
-    /// Looks at a process now.
+    /// Samples the resource usage of process `pid`.
     pub fn look(pid: u32) -> io::Result<Self> {
         let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat does not read as it should"));
         let (_, cpu) = stat(&fs::read_to_string(format!("/proc/{pid}/stat"))?).ok_or_else(bad)?;
@@ -67,7 +67,7 @@ impl Process {
         for task in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
             // A thread may have ended since the directory was read.
             let Some((name, cpu)) = fs::read_to_string(task.path().join("stat")).ok().as_deref().and_then(stat) else { continue };
-            // Names of the kernel's helpers end in the pid of whom they help.
+            // Kernel worker thread names end in the pid of their owner.
             let name = name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
             let sum = threads.entry(name).or_default();
             sum.user_s += cpu.user_s;
@@ -77,12 +77,12 @@ impl Process {
     }
 }
 
-/// Time that all CPUs have been busy, in seconds together, with whatever it was; waiting for disks and stolen time do not count.
+/// Returns the total busy time of all CPUs in seconds, excluding iowait and steal time.
 pub fn all_busy_s() -> io::Result<f64> {
     busy_of(|_| true)
 }
 
-/// The same of these CPUs.
+/// Returns the total busy time of `cpus` in seconds, excluding iowait and steal time.
 pub fn busy_s(cpus: &[usize]) -> io::Result<f64> {
     busy_of(|cpu| cpus.contains(&cpu))
 }

@@ -3,13 +3,13 @@ use super::*;
 const MS: Duration = Duration::from_millis(1);
 
 #[test]
-fn throughput_counts_ends_and_latency_counts_intended_beginnings() {
+fn throughput_uses_completion_time_and_latency_uses_intended_time() {
     let from = Instant::now() + 10 * MS;
     let mut recorder = Recorder::new(from, 250 * MS);
     // Began in the warm-up, ended inside: throughput only.
     recorder.ended(from + MS, 5 * MS, 10, 1000);
     recorder.took(from - 4 * MS, 5 * MS);
-    // Was to begin inside, ended long after: latency only.
+    // Scheduled inside the window, completed after it: latency only.
     recorder.ended(from + 400 * MS, 200 * MS, 10, 1000);
     recorder.took(from + 200 * MS, 200 * MS);
     // In the last, shorter slot.
@@ -24,7 +24,7 @@ fn throughput_counts_ends_and_latency_counts_intended_beginnings() {
 }
 
 #[test]
-fn merging_is_counting_together() {
+fn merge_adds_totals_and_histograms() {
     let from = Instant::now();
     let (mut a, mut b) = (Recorder::new(from, 300 * MS), Recorder::new(from, 300 * MS));
     a.ended(from, MS, 1, 1);
@@ -41,7 +41,7 @@ fn merging_is_counting_together() {
 }
 
 #[test]
-fn a_window_that_ends_in_silence_shows_it() {
+fn series_includes_trailing_empty_slots() {
     let from = Instant::now();
     let mut recorder = Recorder::new(from, 1000 * MS);
     recorder.ended(from, MS, 1, 1);
@@ -67,7 +67,7 @@ fn slots_grow_with_a_run_that_has_no_planned_end() {
 }
 
 #[test]
-fn a_stall_beyond_the_scale_still_counts() {
+fn latency_above_the_maximum_is_clamped() {
     let from = Instant::now();
     let mut recorder = Recorder::new(from, 300 * MS);
     recorder.took(from, Duration::from_secs(100_000));

@@ -1,8 +1,6 @@
-//! The load: a writer per partition sends records at an even pace and waits for none of them, with the default settings of the client; what
-//! it sends goes into the ledger. A reader follows all partitions.
+//! The workload: one writer per partition sends at a fixed rate without waiting for acks, and one reader tails all partitions.
 //!
-//! A record counts from when it was handed over, or from when it was due if the writer was late for it. A partition stands still from its last ack,
-//! or from when the record behind that was sent, until its next ack.
+//! Writers use the default client settings and enter every record in the ledger. Latency counts from the send, or from the scheduled time if the writer was late. A partition's stall runs from its previous ack or the next record's send, whichever is later, to its next ack.
 
 use crate::{
     cluster::timeline::Timeline,
@@ -27,25 +25,25 @@ use tokio::{
 
 /// The topic that is written to.
 pub(super) const TOPIC: &str = "moves";
-/// What all producers are promised.
+/// The delivery guarantees of all producers.
 const PROMISE: Promise = Promise { durable: true, once: true };
-/// A writer that is so late counts from when it was due.
+/// Writer delay above which latency counts from the scheduled time.
 const LATE: Duration = Duration::from_millis(5);
-/// Longer pauses are told in the timeline.
+/// Stalls longer than this are recorded in the timeline.
 const PAUSE_TOLD: Duration = Duration::from_millis(25);
-/// Records of a writer that are not acknowledged yet: more than are sent while a cluster is whole again.
+/// Maximum unacknowledged records per writer; more than it sends while the cluster recovers.
 const UNACKED_MAX: usize = 100_000;
-/// Records that are sent at once while partitions are filled.
+/// Records in flight per writer while the partitions are preloaded.
 const FILL_AT_ONCE: usize = 200;
 
-/// What was measured since that was last taken.
+/// Measurements since the last `Monitor::take`.
 #[derive(Debug)]
 pub(super) struct Measured {
     pub(super) latency: Histogram<u64>,
     pub(super) failed: u64,
-    /// The longest time in which one partition stood still.
+    /// The longest stall of any partition.
     pub(super) pause: Duration,
-    /// Which that was.
+    /// The partition with the longest stall.
     pub(super) paused: usize,
     /// Records that the reader got.
     pub(super) read: u64,
@@ -58,7 +56,7 @@ impl Default for Measured {
 }
 
 impl Measured {
-    /// Adds what came later.
+    /// Merges later measurements.
     pub(super) fn add(&mut self, later: &Self) {
         self.latency.add(&later.latency).expect("histograms of the same bounds");
         self.failed += later.failed;
@@ -73,13 +71,13 @@ impl Measured {
     }
 }
 
-/// What writers, the reader and whoever watches them share.
+/// State shared by the writers, the reader and the test driver.
 #[derive(Clone)]
 pub(super) struct Watch {
     pub(super) shared: Shared,
     timeline: Arc<Timeline>,
     measured: Arc<Mutex<Measured>>,
-    /// Why records were not delivered, or read.
+    /// The first few produce and consume errors.
     failures: Arc<Mutex<Vec<String>>>,
 }
 
@@ -92,12 +90,12 @@ impl Watch {
         self.measured.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was measured since the last call.
+    /// Returns and resets the measurements.
     pub(super) fn take(&self) -> Measured {
         std::mem::take(&mut *self.measured())
     }
 
-    /// Why some failed.
+    /// Returns the recorded error messages.
     pub(super) fn failures(&self) -> Vec<String> {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -111,14 +109,14 @@ impl Watch {
     }
 }
 
-/// See the module. Ends with this, or by [`Load::end`].
+/// The running writers and reader, stopped on drop or by [`Load::end`].
 pub(super) struct Load {
     watch: Watch,
     going: watch::Sender<bool>,
     writers: JoinSet<Result<()>>,
 }
 
-/// One that sends to one partition.
+/// The writer of one partition.
 struct Writer {
     producer: Producer,
     number: u32,
@@ -128,7 +126,7 @@ struct Writer {
 }
 
 impl Load {
-    /// Fills the partitions with so many bytes, and then begins to send so many records per second.
+    /// Preloads the partitions with `fill_bytes` in total, then starts sending `rate` records per second.
     pub(super) async fn begin(
         servers: &str,
         partitions: usize,
@@ -178,7 +176,7 @@ impl Load {
         }
     }
 
-    /// Ends it, and waits until all that was sent is decided.
+    /// Stops the load and waits for all outstanding sends.
     pub(super) async fn end(mut self) -> Result<()> {
         self.going.send_replace(false);
         while let Some(ended) = self.writers.join_next().await {
@@ -200,7 +198,7 @@ impl Writer {
         Ok((id, self.producer.send(record).await.context("handing a record over")?, value.len() as u64))
     }
 
-    /// Sends so many bytes as fast as it goes.
+    /// Sends `bytes` bytes at full speed.
     async fn fill(self, mut bytes: u64) -> Result<()> {
         while bytes > 0 {
             let mut sent = Vec::new();
@@ -216,11 +214,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends at an even pace until it is told to stop, and until all is decided.
+    /// Sends at a fixed rate until stopped, then waits for outstanding sends.
     async fn write(self, first: At, every: Duration, mut goes: watch::Receiver<bool>) -> Result<()> {
         let (sent, acks) = mpsc::channel::<Sent>(UNACKED_MAX);
         let sending = async {
-            // Dropped at the end, which ends the other side.
+            // Dropping the sender at the end of this block stops the ack receiver.
             let sent = sent;
             let mut due = first;
             loop {
@@ -268,7 +266,7 @@ impl Writer {
     }
 }
 
-/// Reads all from the end on, without gaps, until it is told to stop.
+/// Tails all partitions and checks for offset gaps until stopped.
 async fn follow(servers: String, watch: Watch, mut goes: watch::Receiver<bool>) -> Result<()> {
     let client = Client::builder().bootstrap(&servers).client_id("reader").connect().await?;
     let consumer = client.consumer().topics([TOPIC]).start(Position::Latest).offset_reset(OffsetReset::Earliest);

@@ -1,10 +1,9 @@
-//! What clients notice while nodes of a cluster are restarted, come, are replaced and go: `millpond bench moves`.
+//! `millpond bench moves`: measures the effect on clients of restarting, adding, replacing and removing nodes.
 //!
-//! Three nodes on loopback bear a steady load well below what they can. After a while in which nothing happens, each of the things that an operator does
-//! to a cluster is done by the command that he would use, and the load is watched until the cluster is whole again and leads stay where they
-//! are. In the end everything that was acknowledged is looked for, and all replicas are compared.
+//! Three nodes on loopback run a steady load well below their capacity. After a baseline period, each operation is performed with the command an operator would use. The load is measured until the cluster is healthy and leadership is stable. Finally all acknowledged records are verified and the replicas are compared.
 //!
-//! In reading order: [`load`] the load · [`summary`] what is printed.
+//! - [`load`]: the workload
+//! - [`summary`]: the final report
 
 mod load;
 mod summary;
@@ -30,20 +29,20 @@ use std::{
 use summary::{Row, Summary, Wanted};
 use tokio::{process::Command, time::sleep, time::timeout};
 
-/// Nodes to begin with.
+/// Initial number of nodes.
 const NODES: usize = 3;
 /// Nodes that join.
 const GROWTH: usize = 2;
-/// The cluster is whole again within this time.
+/// Time allowed for the cluster to become healthy.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often one looks how it is.
+/// Interval between health checks.
 const LOOK: Duration = Duration::from_millis(250);
-/// Reading everything takes no longer.
+/// Time allowed for reading back all data.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(240);
-/// A connection of a check whose oldest request has waited so long is given up.
+/// Age of the oldest request at which the audit connection is closed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs it. Its servers are gone afterwards, however it ends; the directory stays if a check failed.
+/// Runs the benchmark. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &MovesArgs, common: &Common) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the test of moves")?;
@@ -100,7 +99,7 @@ struct Test {
     tells: bool,
 }
 
-/// What of the load was since a beginning, as long as something went on.
+/// Measurements of one operation, up to the last change in the cluster.
 struct Phase {
     began: Instant,
     cpu_s: f64,
@@ -141,9 +140,9 @@ impl Test {
         Ok(Self { cluster, program, watch, load, timeline, meter, summary, calm: args.calm, tells: !common.quiet })
     }
 
-    /// Nothing happens.
+    /// Measures the load on an undisturbed cluster.
     async fn quiet(&mut self, how_long: Duration) -> Result<()> {
-        // What was filled settles, and connections are made.
+        // Let the preloaded data flush and the connections open.
         sleep(self.calm).await;
         let mut phase = self.begins()?;
         sleep(how_long).await;
@@ -151,7 +150,7 @@ impl Test {
         self.ends("quiet", Wanted::Nothing, phase)
     }
 
-    /// Each node in turn is drained, stopped and started again.
+    /// Drains, stops and restarts each node in turn.
     async fn drain(&mut self) -> Result<()> {
         let mut phase = self.begins()?;
         for number in 0..self.cluster.addresses().len() {
@@ -167,7 +166,7 @@ impl Test {
         self.ends("drain and restart", Wanted::NoPause, phase)
     }
 
-    /// Two nodes join, and get their share.
+    /// Adds two nodes and rebalances the cluster.
     async fn grow(&mut self) -> Result<()> {
         let mut phase = self.begins()?;
         for _ in 0..GROWTH {
@@ -180,7 +179,7 @@ impl Test {
         self.ends(&name, Wanted::Even, phase)
     }
 
-    /// A node and its disk are lost, and another one takes its place.
+    /// Kills a node and replaces it with one that has an empty disk.
     async fn replace(&mut self) -> Result<()> {
         let (number, id) = (1, self.id(1)?);
         let mut phase = self.begins()?;
@@ -196,7 +195,7 @@ impl Test {
         self.ends("replace", Wanted::Even, phase)
     }
 
-    /// A node is taken out.
+    /// Decommissions a node.
     async fn decommission(&mut self) -> Result<()> {
         let (number, id) = (0, self.id(0)?);
         let mut phase = self.begins()?;
@@ -209,7 +208,7 @@ impl Test {
         self.ends("decommission", Wanted::Even, phase)
     }
 
-    /// Everything that must hold in the end.
+    /// Stops the load and runs the final checks.
     async fn end(mut self) -> Result<Summary> {
         self.tell("checking");
         self.load.look()?;
@@ -263,7 +262,7 @@ impl Test {
         self.timeline.say("that is done")
     }
 
-    /// Waits until the cluster is whole, and leads are where they stay. What is measured counts up to the last moment that something still went on.
+    /// Waits until the cluster is healthy and leadership is stable. Measurements count up to the last observed change.
     async fn settle(&mut self, phase: &mut Phase) -> Result<()> {
         let began = Instant::now();
         let (mut leaders, mut since, mut rest) = (Vec::new(), Instant::now(), Measured::default());
@@ -282,7 +281,7 @@ impl Test {
                 phase.busy.add(&std::mem::take(&mut rest));
             }
             if since.elapsed() >= self.calm {
-                // Failures count wherever they are.
+                // Failures count in the stable period too.
                 phase.busy.failed += rest.failed;
                 return Ok(());
             }
@@ -295,12 +294,12 @@ impl Test {
     }
 }
 
-/// CPU time of all nodes that ever were, as far as it was seen.
+/// The last sampled CPU time of every node process, including those that have exited.
 #[derive(Default)]
 struct Meter(BTreeMap<u32, f64>);
 
 impl Meter {
-    /// In seconds, until now.
+    /// Returns the total CPU time so far, in seconds.
     fn read(&mut self, cluster: &Cluster) -> f64 {
         for pid in cluster.pids() {
             if let Ok(process) = Process::look(pid) {

@@ -1,4 +1,4 @@
-//! What the test of moves says at its end.
+//! Final report of `millpond bench moves`.
 
 use super::load::Measured;
 use crate::{
@@ -11,24 +11,24 @@ use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use std::{io::Write, time::Duration};
 
-/// What is promised: no partition stands still for longer while a node is restarted that was drained...
+/// Target: the longest partition stall while a drained node restarts.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// ...and while replicas move the 99th percentile is less than so many times what it is else.
+/// Target: the limit for p99 latency while replicas move, as a multiple of the baseline.
 const P99_RATIO_MAX: f64 = 3.0;
 
-/// What is promised of a row.
+/// The target that applies to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Wanted {
-    /// It is there to be compared with, or bounded elsewhere.
+    /// No target: the row is the baseline or is covered by another benchmark.
     Nothing,
     /// No pause above [`PAUSE_MAX`].
     NoPause,
-    /// A 99th percentile below [`P99_RATIO_MAX`] times that of the quiet row.
+    /// A 99th percentile below [`P99_RATIO_MAX`] times the baseline.
     Even,
 }
 
-/// One thing that was done.
+/// Results of one operation.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Row {
     name: String,
@@ -39,13 +39,13 @@ pub(super) struct Row {
     p50_ns: u64,
     p99_ns: u64,
     max_ns: u64,
-    /// Against the quiet row.
+    /// p99 latency relative to the baseline.
     p99_ratio: f64,
     pause_ns: u64,
     paused_partition: usize,
-    /// Until the cluster was whole and leads had stayed for a while, that while included.
+    /// Time until the cluster was healthy and stable, including the stable period.
     took_s: f64,
-    /// Of all nodes together.
+    /// Average number of CPUs used by all nodes.
     cpus: f64,
     is_met: bool,
 }
@@ -71,7 +71,7 @@ impl Row {
         }
     }
 
-    /// On one line, as the table has it.
+    /// Formats the row as a table line.
     pub(super) fn line(&self) -> String {
         let ns = |ns: u64| show_ns(ns as f64);
         let verdict = match self.wanted {
@@ -111,7 +111,7 @@ fn met(is_met: bool) -> &'static str {
     if is_met { "met" } else { "missed" }
 }
 
-/// Everything measured.
+/// Results of a run.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     partitions: usize,
@@ -122,7 +122,7 @@ pub(super) struct Summary {
     sums: Sums,
     replicas_compared: u64,
     bytes_compared: u64,
-    /// Differences between what was acknowledged and what is there.
+    /// Number of differences between acknowledged and stored data.
     differences: u64,
     differ: Vec<String>,
 }
@@ -142,7 +142,7 @@ impl Summary {
         }
     }
 
-    /// Takes a row in, and gives it back held against the first one, which is the quiet one.
+    /// Evaluates a row against the first one, which is the baseline, then adds and returns it.
     pub(super) fn add(&mut self, mut row: Row) -> &Row {
         let quiet = self.rows.first().map_or(row.p99_ns, |quiet| quiet.p99_ns);
         row.judge(quiet);
@@ -157,12 +157,12 @@ impl Summary {
         (self.differences, self.differ) = (ledger.wrong.count, ledger.wrong.listed.clone());
     }
 
-    /// Requests that failed, and differences.
+    /// Returns the number of failed requests plus differences.
     pub(super) fn wrong(&self) -> u64 {
         self.differences + self.rows.iter().map(|row| row.failed).sum::<u64>()
     }
 
-    /// An error if something was lost, or a request failed.
+    /// Fails if data was lost or a request failed.
     pub(super) fn verdict(&self) -> Result<()> {
         if self.wrong() == 0 {
             return Ok(());
@@ -170,7 +170,7 @@ impl Summary {
         bail!("{} requests failed, {} differences:\n  {}", self.wrong() - self.differences, self.differences, self.differ.join("\n  "))
     }
 
-    /// To standard output.
+    /// Prints the report to standard output.
     pub(super) fn print(&self, json: bool) -> Result<()> {
         let text = if json { serde_json::to_string(self).context("writing results as JSON")? } else { self.text() };
         match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {

@@ -1,7 +1,6 @@
-//! A server that is there to be killed: a process of ours with a directory and ports that it keeps over its lives.
+//! A server child process for crash tests, which keeps its directory and ports across restarts.
 //!
-//! Its ports lie below those that the kernel gives to outgoing connections. While the server is dead, a client that tries to
-//! come back could otherwise be given the very port it is looking for, and would find itself there.
+//! Its ports are below the ephemeral range. Otherwise, while the server is down, a reconnecting client could get the server's port as its source port and connect to itself.
 
 use crate::{
     process::Process,
@@ -25,34 +24,34 @@ use tokio::{
     time::timeout,
 };
 
-/// Ports that are tried: below what kernels use by themselves, above what services use.
+/// Candidate ports: below the ephemeral range and above those of common services.
 const PORTS: std::ops::Range<u16> = 12_000..30_000;
 
-/// How to start one.
+/// Configuration of a server process.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSpec {
     pub(crate) program: PathBuf,
-    /// Its data lies in `data` below it, what it says in `log`.
+    /// Parent of the `data` directory and the `log` file.
     pub(crate) dir: PathBuf,
     pub(crate) listen: SocketAddr,
-    /// As `millpond serve --cores` takes them.
+    /// Value of `millpond serve --cores`.
     pub(crate) cores: String,
-    /// Whether each core stays on its CPU.
+    /// Whether cores are pinned to CPUs.
     pub(crate) pin: bool,
-    /// As `millpond serve --memory` takes it.
+    /// Value of `millpond serve --memory`.
     pub(crate) memory: Option<String>,
-    /// Nodes of the cluster that it is to become a part of at its first start; none for a server that is alone, or the first.
+    /// Addresses of the cluster to join on first start; empty for a single or first node.
     pub(crate) join: Vec<String>,
-    /// The node whose place it is to take at its first start.
+    /// Id of the node to replace on first start.
     pub(crate) replace: Option<u64>,
-    /// The network namespace that it lives in; our own if none is named.
+    /// The network namespace to run in; defaults to that of the harness.
     pub(crate) netns: Option<String>,
-    /// As `millpond serve --disk-reserve` takes it.
+    /// Value of `millpond serve --disk-reserve`.
     pub(crate) disk_reserve: Option<String>,
 }
 
 impl NodeSpec {
-    /// A server on ports that are free now; `cores` as `millpond serve --cores` takes them, all if nothing is said.
+    /// Creates a spec with currently free ports. `cores` is the value of `millpond serve --cores` and defaults to all.
     pub(crate) fn new(program: Option<&Path>, dir: &Path, cores: Option<&str>) -> Result<Self> {
         let allowed = sys::cpus_allowed().context("asking which CPUs may be used")?;
         let count = cpus(cores.unwrap_or("all"), &allowed)?.len();
@@ -75,31 +74,31 @@ impl NodeSpec {
         })
     }
 
-    /// Where its data lies.
+    /// Returns the data directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// What it says.
+    /// Returns the path of the server's log file.
     pub(crate) fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
 
-    /// Starts a process, which then recovers and begins to serve.
+    /// Spawns the server without waiting for it to recover and become ready.
     pub(crate) fn launch(&self) -> Result<Launch> {
         fs::create_dir_all(&self.dir).with_context(|| format!("making {}", self.dir.display()))?;
         let log = self.log();
         let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
         let mut command = match &self.netns {
             None => Command::new(&self.program),
-            // It becomes the server in the end, so that the pid of our child is the server's.
+            // `ip` execs the server, so the child's pid is the server's.
             Some(name) => {
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", name]).arg(&self.program);
                 command
             }
         };
-        // What is meant for another server is not for this one.
+        // Do not inherit settings meant for another server.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
             command.env_remove(name);
         }
@@ -130,13 +129,13 @@ impl NodeSpec {
         Ok(Launch { process, lines: BufReader::new(stdout).lines(), log, began })
     }
 
-    /// Starts one and waits until it serves.
+    /// Starts the server and waits until it is ready.
     pub(crate) async fn start(&self) -> Result<Node> {
         self.launch()?.ready().await
     }
 }
 
-/// A process that does not say yet that it serves.
+/// A server process that has not reported readiness yet.
 #[derive(Debug)]
 pub(crate) struct Launch {
     process: Process,
@@ -146,7 +145,7 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Waits until it serves.
+    /// Waits until the server is ready.
     pub(crate) async fn ready(mut self) -> Result<Node> {
         let said = timeout(START_TIMEOUT, self.lines.next_line()).await;
         let took = self.began.elapsed();
@@ -163,59 +162,59 @@ impl Launch {
         bail!("the server did not start: {why}; the end of its log:\n{}", tail(&self.log))
     }
 
-    /// Ends it as a crash would, wherever it is.
+    /// Kills the starting server with SIGKILL.
     pub(crate) fn kill(mut self) -> Result<()> {
         self.process.kill()
     }
 }
 
-/// What it says when it serves, as far as it matters here.
+/// The fields used from the server's readiness message.
 #[derive(Deserialize)]
 struct Ready {
     node_id: u64,
 }
 
-/// A server that serves. Killed when this goes.
+/// A server that is ready, killed on drop.
 #[derive(Debug)]
 pub(crate) struct Node {
     process: Process,
-    /// By which its cluster knows it.
+    /// The node id within the cluster.
     pub(crate) id: u64,
-    /// Open, so that nothing it says fails.
+    /// Kept open so that the server's writes to stdout do not fail.
     _lines: Lines<BufReader<ChildStdout>>,
-    /// From its start until it served.
+    /// Time from spawn until the server was ready.
     pub(crate) took: Duration,
 }
 
 impl Node {
-    /// Ends it as a crash would (SIGKILL), and waits until it is gone.
+    /// Kills the server with SIGKILL and waits for it to exit.
     pub(crate) fn kill(mut self) -> Result<()> {
         self.process.kill()
     }
 
-    /// Asks it to stop (SIGTERM), and waits until it has.
+    /// Stops the server with SIGTERM and waits for it to exit.
     pub(crate) async fn stop(self) -> Result<()> {
         let status = self.process.stop().await.context("stopping the server")?;
         ensure!(status.success(), "the server was asked to stop and ended with {status}");
         Ok(())
     }
 
-    /// Stops it in its tracks (SIGSTOP), until [`Node::resume`].
+    /// Pauses the server with SIGSTOP until [`Node::resume`].
     pub(crate) fn pause(&self) -> Result<()> {
         sys::pause(self.pid()?).context("pausing the server")
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Resumes the server with SIGCONT.
     pub(crate) fn resume(&self) -> Result<()> {
         sys::resume(self.pid()?).context("letting the server go on")
     }
 
-    /// Its process.
+    /// Returns the process id.
     pub(crate) fn pid(&self) -> Result<u32> {
         self.process.pid().context("looking for the server")
     }
 
-    /// Whether it ended by itself, and how.
+    /// Returns a description of the exit status if the server has exited.
     pub(crate) fn ended(&mut self) -> Option<String> {
         match self.process.ended() {
             Ok(None) => None,
@@ -225,7 +224,7 @@ impl Node {
     }
 }
 
-/// The first of so many ports in a row that nobody uses now.
+/// Returns the first of `count` consecutive ports that are currently free.
 pub(crate) fn free_ports(count: u16) -> Result<u16> {
     let mut dice = SmallRng::from_os_rng();
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -238,7 +237,7 @@ pub(crate) fn free_ports(count: u16) -> Result<u16> {
     bail!("no {count} ports in a row are free on 127.0.0.1")
 }
 
-/// A directory of ours, which goes with this unless it is to be kept.
+/// A working directory, removed on drop unless `keep` is set.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     path: PathBuf,
@@ -246,7 +245,7 @@ pub(crate) struct Scratch {
 }
 
 impl Scratch {
-    /// `dir`, which must be empty or missing, or a new one below the current one.
+    /// Uses `dir`, which must be empty or missing, or creates a directory in the current one.
     pub(crate) fn new(dir: Option<&Path>, name: &str, keep: bool) -> Result<Self> {
         let path = dir.map_or_else(|| PathBuf::from(format!("millpond-{name}-{}", std::process::id())), Path::to_owned);
         fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
@@ -259,7 +258,7 @@ impl Scratch {
         &self.path
     }
 
-    /// Leaves it where it is.
+    /// Disables removal on drop.
     pub(crate) fn keep(&mut self) {
         self.keep = true;
     }
@@ -275,7 +274,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Resolves when somebody wants us to stop: Ctrl-C, a polite signal, or a terminal that goes.
+/// Waits for SIGINT, SIGTERM or SIGHUP and returns a description of the signal.
 pub(crate) async fn interrupted() -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
     let hear = |kind| signal(kind).ok();
@@ -283,7 +282,7 @@ pub(crate) async fn interrupted() -> &'static str {
     async fn one(signal: &mut Option<tokio::signal::unix::Signal>) {
         match signal {
             Some(signal) => drop(signal.recv().await),
-            // One that cannot be heard ends us by itself.
+            // Without a handler, the signal's default action terminates the process.
             None => std::future::pending().await,
         }
     }

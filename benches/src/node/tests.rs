@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_directory_goes_unless_it_is_kept_and_must_be_empty() {
+fn scratch_directory_must_be_empty_and_is_removed_unless_kept() {
     let outer = tempfile::tempdir().expect("a directory");
     let path = outer.path().join("x");
     drop(Scratch::new(Some(&path), "test", false).expect("made"));
@@ -15,7 +15,7 @@ fn a_directory_goes_unless_it_is_kept_and_must_be_empty() {
 }
 
 #[tokio::test]
-async fn a_program_that_does_not_serve_is_told_with_its_last_words() {
+async fn exit_during_startup_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let spec = NodeSpec::new(Some(Path::new("/bin/false")), dir.path(), Some("1")).expect("one port");
     let error = spec.start().await.expect_err("it ends at once");

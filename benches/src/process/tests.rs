@@ -7,14 +7,14 @@ fn sleeper() -> Process {
 }
 
 #[tokio::test]
-async fn the_threads_of_a_process_are_told() {
+async fn thread_states_are_listed() {
     let told = sleeper().threads();
     let words: Vec<&str> = told.split(" ").collect();
     assert!(words.len() >= 2 && words[1].len() == 1 && words[1] != "?", "{told}");
 }
 
 #[tokio::test]
-async fn a_process_is_gone_with_its_owner() {
+async fn process_is_killed_on_drop() {
     let process = sleeper();
     let proc = format!("/proc/{}", process.pid().expect("it runs"));
     assert!(fs::exists(&proc).expect("readable"));
@@ -23,13 +23,13 @@ async fn a_process_is_gone_with_its_owner() {
 }
 
 #[tokio::test]
-async fn a_process_stops_when_it_is_asked_to() {
+async fn process_stops_on_sigterm() {
     let status = sleeper().stop().await.expect("in time");
     assert!(!status.success(), "a signal ended it");
 }
 
 #[tokio::test]
-async fn a_process_runs_on_the_cpus_that_are_named() {
+async fn process_is_pinned_to_the_given_cpus() {
     let cpu = sys::cpus_allowed().expect("known")[0];
     let mut command = Command::new("sleep");
     command.arg("60");

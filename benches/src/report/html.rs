@@ -1,4 +1,4 @@
-//! Results as one page: no scripts, nothing from elsewhere.
+//! Renders results as one self-contained HTML page without scripts.
 
 use super::{
     svg::{Axis, Line, escape, plot},
@@ -113,7 +113,7 @@ fn percentile(odds: f64) -> String {
 }
 
 fn curve(name: String, latency: &crate::measure::Latency) -> Line {
-    // The last step of the curve is at 1, which has no odds.
+    // Skip the last point: quantile 1 has no position on the 1 / (1 - q) axis.
     let points = latency.curve.iter().filter(|(share, _)| *share < 1.0).map(|(share, ns)| (1.0 / (1.0 - share), *ns as f64));
     Line { name, points: points.collect() }
 }
@@ -208,7 +208,7 @@ fn comparison(compared: &Compared) -> String {
     out
 }
 
-/// The whole page.
+/// Renders the complete HTML report.
 #[must_use]
 pub fn page(results: &Results) -> String {
     let mut out =

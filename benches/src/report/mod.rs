@@ -1,4 +1,4 @@
-//! Results for people: [`table`] on the console, [`html`] a page that is complete in itself, [`svg`] its plots.
+//! Human-readable results: [`table`] for the console, [`html`] for a self-contained page and [`svg`] for its plots.
 
 pub mod html;
 pub mod svg;

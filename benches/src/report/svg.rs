@@ -1,39 +1,39 @@
-//! Line plots as SVG, without scripts: axes straight or logarithmic, a legend, and a title for each point.
+//! SVG line plots without scripts, with linear or logarithmic axes, a legend and point tooltips.
 
 use std::fmt::Write;
 
-/// Size of a plot, in its own units.
+/// Size of a plot in SVG user units.
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 320.0;
-/// Room for the labels of the axes.
+/// Margins for the axis labels.
 const LEFT: f64 = 84.0;
 const BOTTOM: f64 = 44.0;
 const TOP: f64 = 14.0;
 const RIGHT: f64 = 16.0;
-/// Points of a line that are drawn with a mark.
+/// Maximum number of point markers per line.
 const MARKS_MAX: usize = 40;
-/// Colours that can be told apart, also by most who see colours otherwise.
+/// A palette that is distinguishable with most kinds of colour blindness.
 const COLOURS: [&str; 8] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00", "#7f7f7f", "#8c564b"];
 
 /// One axis.
 pub struct Axis<'a> {
-    /// What it shows.
+    /// The axis label.
     pub label: &'a str,
     /// Logarithmic; values must be above 0, others are left out.
     pub log: bool,
-    /// How a value is written.
+    /// Formats a value.
     pub show: &'a dyn Fn(f64) -> String,
 }
 
 /// One line.
 pub struct Line {
-    /// For the legend.
+    /// The name shown in the legend.
     pub name: String,
     /// Points in order.
     pub points: Vec<(f64, f64)>,
 }
 
-/// A value's place between 0 and 1, and the ticks.
+/// Maps values to axis positions between 0 and 1, and chooses the ticks.
 struct Scale {
     low: f64,
     high: f64,
@@ -79,13 +79,13 @@ impl Scale {
     }
 }
 
-/// Text that cannot end the element it stands in.
+/// Escapes text for use in HTML and SVG.
 #[must_use]
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// A plot of lines; empty where no line has a point.
+/// Renders a line plot, or returns an empty string if there are no points.
 #[must_use]
 pub fn plot(x: &Axis<'_>, y: &Axis<'_>, lines: &[Line]) -> String {
     let fits = |(px, py): &(f64, f64)| px.is_finite() && py.is_finite() && (!x.log || *px > 0.0) && (!y.log || *py > 0.0);

@@ -7,7 +7,7 @@ use crate::{
 };
 use std::fmt::Write;
 
-/// Rows in columns as wide as they must be; all but the first go to the right.
+/// Formats rows as aligned columns. All columns but the first are right-aligned.
 pub(crate) fn columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |n: usize| rows.iter().filter_map(|row| row.get(n)).map(|cell| cell.chars().count()).max().unwrap_or(0);
@@ -25,7 +25,7 @@ pub(crate) fn columns(rows: &[Vec<String>]) -> String {
     out
 }
 
-/// What a row should be.
+/// Formats a row's target.
 #[must_use]
 pub fn wanted(row: &Row) -> String {
     let core = if row.core_counts { " or a full core" } else { "" };
@@ -35,13 +35,13 @@ pub fn wanted(row: &Row) -> String {
     }
 }
 
-/// A result: small ones to three digits, large ones as counts.
+/// Formats a result: to three digits below 1,000, otherwise as a count.
 #[must_use]
 pub fn shown(value: f64) -> String {
     if value.abs() >= 1000.0 { show_count(value) } else { three(value) }
 }
 
-/// One row in one line.
+/// Formats a row as one line.
 #[must_use]
 pub fn row_line(row: &Row) -> String {
     format!(
@@ -159,7 +159,7 @@ fn comparison(compared: &Compared) -> String {
     out
 }
 
-/// Everything, as text.
+/// Renders all results as text.
 #[must_use]
 pub fn text(results: &Results) -> String {
     let mut out = String::new();

@@ -51,7 +51,7 @@ fn results() -> Results {
 }
 
 #[test]
-fn a_row_is_judged_by_its_median_and_a_full_core_counts_where_it_may() {
+fn verdict_uses_the_median_and_optionally_core_saturation() {
     assert_eq!(row(0.9, 0.1).verdict(), "yes");
     assert_eq!(row(0.7, 0.1).verdict(), "no");
     assert_eq!(row(0.7, 0.97).verdict(), "core full");
@@ -72,7 +72,7 @@ fn the_table_names_every_run_and_row() {
 }
 
 #[test]
-fn the_page_is_whole_in_itself_and_escapes_what_it_shows() {
+fn page_is_self_contained_and_escaped() {
     let page = html::page(&results());
     for part in ["Latency by offered rate", "Throughput over time", "all &lt;synced&gt;", "16 KiB &amp; more", "99.9 %"] {
         assert!(page.contains(part), "{part} is missing");
@@ -84,13 +84,13 @@ fn the_page_is_whole_in_itself_and_escapes_what_it_shows() {
 }
 
 #[test]
-fn a_plot_leaves_out_what_has_no_place_and_is_nothing_without_points() {
+fn plot_skips_invalid_points_and_is_empty_without_points() {
     let axis = |log| Axis { label: "x", log, show: &|v: f64| v.to_string() };
     let line = |points: Vec<(f64, f64)>| [Line { name: "l".into(), points }];
     assert_eq!(plot(&axis(true), &axis(true), &line(vec![(0.0, 1.0), (1.0, f64::NAN)])), "");
     let drawn = plot(&axis(true), &axis(false), &line(vec![(1.0, 0.0), (10.0, 5.0), (100.0, 7.0)]));
     assert_eq!(drawn.matches("<circle").count(), 3);
-    // One point alone has a place too.
+    // A single point must get a valid position too.
     assert!(!plot(&axis(false), &axis(true), &line(vec![(3.0, 3.0)])).contains("NaN"));
 }
 
@@ -104,7 +104,7 @@ fn results_survive_json() {
 }
 
 #[test]
-fn systems_side_by_side_are_in_the_text_and_in_the_page() {
+fn comparison_appears_in_text_and_html() {
     let figure = |value, wanted| compared::Figure { turns: vec![value], wanted };
     let side = |name: &str| compared::Side { name: name.into(), on: vec![("syncs".into(), "<always>".into())] };
     let row = compared::Row {

@@ -1,7 +1,6 @@
-//! Systems side by side: each figure of ours against that of every rival, and whether what is wanted is met.
+//! Results of a comparison: each Millpond metric against those of the other systems, and whether its target is met.
 //!
-//! A *ratio* says how many times better we are, whichever way is better: above 1 we are ahead. It is taken within a round, whose
-//! turns were run one after the other; what is shown is the median of the rounds, with the lowest and the highest.
+//! A *ratio* is normalized so that a value above 1 means Millpond is better. It is computed within a round, whose runs are consecutive. Reports show the median, minimum and maximum over the rounds.
 
 use crate::{
     measure::median,
@@ -12,26 +11,26 @@ use serde::{Deserialize, Serialize};
 /// The whole comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Compared {
-    /// What was on for all of them.
+    /// Settings common to all systems.
     pub on: Vec<(String, String)>,
     /// The systems, ours first.
     pub systems: Vec<Side>,
-    /// What was measured.
+    /// One row per metric.
     pub rows: Vec<Row>,
-    /// What must be known to read it.
+    /// Caveats for interpreting the results.
     pub remarks: Vec<String>,
 }
 
 /// A system of the comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Side {
-    /// Its name.
+    /// The system's name.
     pub name: String,
-    /// What was on for it alone.
+    /// Settings specific to this system.
     pub on: Vec<(String, String)>,
 }
 
-/// What a figure counts.
+/// The unit of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
@@ -48,7 +47,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// For people.
+    /// Formats `value` in this unit.
     #[must_use]
     pub fn show(self, value: f64) -> String {
         match self {
@@ -60,37 +59,37 @@ impl Unit {
         }
     }
 
-    /// Whether more of it is better.
+    /// Returns whether higher values are better.
     #[must_use]
     pub fn more_is_better(self) -> bool {
         matches!(self, Self::BytesPerS | Self::RecordsPerS)
     }
 }
 
-/// One figure of all systems.
+/// One metric for all systems.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// What it is of.
+    /// The metric's name.
     pub name: String,
-    /// What it counts.
+    /// The metric's unit.
     pub unit: Unit,
     /// One per system, in their order.
     pub figures: Vec<Figure>,
 }
 
-/// One figure of one system.
+/// One metric for one system.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
-    /// Round by round.
+    /// The value in each round.
     pub turns: Vec<f64>,
-    /// So many times better than this we want to be; `None` where nothing is promised, and for ourselves.
+    /// Factor by which Millpond should beat this system; `None` without a target and for Millpond itself.
     pub wanted: Option<f64>,
 }
 
-/// The median of some values, the lowest and the highest of them.
+/// The median, minimum and maximum of a set of values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
-    /// In the middle.
+    /// The median.
     pub median: f64,
     /// The lowest.
     pub low: f64,
@@ -99,7 +98,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Of these; `None` of none.
+    /// Summarizes `values`, or returns `None` if there are none.
     #[must_use]
     pub fn of(values: &[f64]) -> Option<Self> {
         let low = values.iter().copied().min_by(f64::total_cmp)?;
@@ -107,7 +106,7 @@ impl Spread {
         Some(Self { median: median(values), low, high })
     }
 
-    /// For people: the median, and the others where they differ.
+    /// Formats the median, followed by the range if its ends differ.
     #[must_use]
     pub fn show(&self, show: impl Fn(f64) -> String) -> String {
         let [median, low, high] = [self.median, self.low, self.high].map(show);
@@ -116,13 +115,13 @@ impl Spread {
 }
 
 impl Row {
-    /// Ours, or that of a rival.
+    /// Returns the values of `system`; index 0 is Millpond.
     #[must_use]
     pub fn figure(&self, system: usize) -> Option<Spread> {
         Spread::of(&self.figures.get(system)?.turns)
     }
 
-    /// How many times better we are than this rival.
+    /// Returns the factor by which Millpond is better than `system`.
     #[must_use]
     pub fn ratio(&self, system: usize) -> Option<Spread> {
         let (ours, theirs) = (&self.figures.first()?.turns, &self.figures.get(system)?.turns);
@@ -133,16 +132,16 @@ impl Row {
         Spread::of(&ours.iter().zip(theirs).map(better).collect::<Vec<_>>())
     }
 
-    /// Whether we are as far ahead of this rival as we want to be; `None` where nothing is promised.
+    /// Returns whether the target against `system` is met, or `None` without a target or data.
     #[must_use]
     pub fn is_met(&self, system: usize) -> Option<bool> {
         let wanted = self.figures.get(system)?.wanted?;
         let ratio = self.ratio(system)?.median;
-        // Ahead is ahead: as good as the other is not.
+        // A target of 1 means strictly better: a tie misses it.
         Some(if wanted > 1.0 { ratio >= wanted } else { ratio > wanted })
     }
 
-    /// What is wanted against this rival, and whether it is met; empty where nothing is promised.
+    /// Formats the target against `system` and whether it is met; empty without a target.
     #[must_use]
     pub fn verdict(&self, system: usize) -> String {
         let Some((wanted, is_met)) = self.figures.get(system).and_then(|figure| figure.wanted).zip(self.is_met(system)) else {
@@ -154,7 +153,7 @@ impl Row {
 }
 
 impl Compared {
-    /// The heads and the rows of the table.
+    /// Returns the header and the rows of the table.
     #[must_use]
     pub fn table(&self) -> Vec<Vec<String>> {
         let mut heads = vec!["figure".to_owned()];
@@ -178,7 +177,7 @@ impl Compared {
         [heads].into_iter().chain(self.rows.iter().map(cells)).collect()
     }
 
-    /// Bounds that are met, and bounds in all.
+    /// Returns the number of targets met and the total number of targets.
     #[must_use]
     pub fn met(&self) -> (usize, usize) {
         let verdicts = self.rows.iter().flat_map(|row| (1..self.systems.len()).filter_map(|system| row.is_met(system)));

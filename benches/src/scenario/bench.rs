@@ -1,4 +1,4 @@
-//! One server, and one measurement of it after the other.
+//! Runs a sequence of measurements against one server.
 
 use super::facts;
 use crate::{
@@ -24,7 +24,7 @@ use std::{
     time::Instant,
 };
 
-/// A directory of ours that goes when this goes.
+/// A working directory, removed on drop if the benchmark created it.
 #[derive(Debug)]
 struct Scratch {
     path: PathBuf,
@@ -50,10 +50,10 @@ impl Scratch {
     }
 }
 
-/// See the module. What is left of the server ends, and its directory goes, with this.
+/// A benchmark session. Dropping it kills a spawned server and removes its directory.
 pub(super) struct Bench {
     server: Option<Server>,
-    /// Data and log of the server lie in it.
+    /// The directory with the server's data and log.
     scratch: Option<Scratch>,
     spec: Option<ServerSpec>,
     pub(super) system: Native,
@@ -65,10 +65,10 @@ pub(super) struct Bench {
     homes: usize,
 }
 
-/// What is looked at, at the beginning and the end of a window.
+/// The sources sampled at the start and end of a window.
 #[derive(Clone)]
 struct Probe {
-    /// Its process, its metrics, its CPUs.
+    /// The server's pid, metrics address and CPUs.
     server: Option<(u32, SocketAddr, Vec<usize>)>,
     device: Option<Device>,
 }
@@ -95,7 +95,7 @@ fn sleep_until(at: Instant) {
 }
 
 impl Bench {
-    /// The server that the command line asks for.
+    /// Spawns or connects to a server, as the command line specifies.
     pub(super) fn of(args: &ServerArgs, common: &Common, progress: &ProgressBar) -> Result<Self> {
         if !args.spawn {
             let system = Native::new(&common.servers);
@@ -117,7 +117,7 @@ impl Bench {
         Self::spawn(args, progress)
     }
 
-    /// A server of our own, with a directory of its own.
+    /// Spawns a server in its own directory.
     pub(super) fn spawn(args: &ServerArgs, progress: &ProgressBar) -> Result<Self> {
         let allowed = sys::cpus_allowed().context("asking which CPUs may be used")?;
         let placement = Placement::of(args, &allowed)?;
@@ -152,7 +152,7 @@ impl Bench {
         Ok(self)
     }
 
-    /// Stops our server and starts it again, on the same data or on none. False if the server is not ours.
+    /// Restarts the spawned server, on an empty directory if `fresh`. Returns `false` for an external server.
     pub(super) fn restart(&mut self, fresh: bool) -> Result<bool> {
         let (Some(server), Some(mut spec)) = (self.server.take(), self.spec.take()) else { return Ok(false) };
         self.progress.set_message("starting the server anew");
@@ -169,22 +169,22 @@ impl Bench {
         Ok(true)
     }
 
-    /// Where the data lies; `None` where the server is not ours.
+    /// Returns the directory with the server's data, or `None` for an external server.
     pub(super) fn dir(&self) -> Option<&Path> {
         self.scratch.as_ref().map(|scratch| scratch.path.as_path())
     }
 
-    /// Says what is being done.
+    /// Sets the progress message.
     pub(super) fn says(&self, what: impl Into<String>) {
         self.progress.set_message(what.into());
     }
 
-    /// How long and where.
+    /// Returns a plan with the given durations on the client CPUs.
     pub(super) fn plan(&self, warm_up: std::time::Duration, duration: std::time::Duration) -> Plan {
         Plan { warm_up, duration, cpus: self.client_cpus.clone(), humble: false }
     }
 
-    /// Makes topics that nobody else has.
+    /// Creates topics with unique names.
     pub(super) fn topics(&mut self, count: usize, partitions: usize) -> Result<Vec<Topic>> {
         let mut out = Vec::new();
         for _ in 0..count {
@@ -197,12 +197,12 @@ impl Bench {
         Ok(out)
     }
 
-    /// Removes them.
+    /// Deletes the given topics.
     pub(super) fn drop_topics(&self, topics: &[Topic]) -> Result<()> {
         topics.iter().try_for_each(|topic| wait(self.system.delete(topic)))
     }
 
-    /// Runs a load and sums it up.
+    /// Runs a workload and summarizes the measurements.
     pub(super) fn measure<W: Work>(&self, name: &str, work: &W, plan: &Plan) -> Result<Run> {
         self.progress.set_message(name.to_owned());
         let probe = Probe {
@@ -219,7 +219,7 @@ impl Bench {
                 if !by_itself {
                     sleep_until(window.to);
                 }
-                // Nobody listens only if the run failed.
+                // The receiver is gone only if the run failed.
                 let _ = seen.send((before, if by_itself { None } else { Some(watch.look()) }));
             });
         })?;
@@ -228,7 +228,7 @@ impl Bench {
         Ok(sum_up(name, &measured, plan, by_itself, &before, &after))
     }
 
-    /// Ends the server and hands out the results.
+    /// Stops the server and returns the results.
     pub(super) fn finish(mut self) -> Result<Results> {
         self.progress.set_message("stopping the server");
         if let Some(server) = self.server.take() {

@@ -1,5 +1,6 @@
-//! What many groups cost: the same load on many partitions and on few, in turns, on one node and on three; and a node that is killed and started again where
-//! thousands of groups rest.
+//! `millpond bench groups`: measures the overhead of many Raft groups.
+//!
+//! One part alternates the same load between few and many partitions, on one node and on three. The other kills and restarts a node of a cluster with thousands of quiescent groups.
 
 mod storm;
 mod summary;
@@ -17,12 +18,12 @@ use indicatif::ProgressBar;
 use std::time::Duration;
 use summary::{Summary, Turn};
 
-/// A cluster that has just been started, or got a topic, is whole within this time.
+/// Time allowed for the cluster to become healthy after startup or topic creation.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The nodes of each side.
+/// The cluster sizes to measure.
 const SIDES: [usize; 2] = [1, 3];
 
-/// Runs it. Its servers are gone afterwards, however it ends.
+/// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &GroupsArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the servers")?;
     let done = runtime.block_on(async {
@@ -44,7 +45,7 @@ async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
         for nodes in SIDES {
             let mut cluster = start(args, &scratch, nodes, &format!("active-{nodes}"), progress).await?;
             let (of, addresses, shown) = (args.clone(), cluster.addresses(), progress.clone());
-            // It has threads and runtimes of its own.
+            // The load generator starts its own threads and runtimes.
             let measured = tokio::task::spawn_blocking(move || in_turns(&of, addresses, &shown)).await;
             summary.turns.extend(measured.context("the thread that measures")??);
             cluster.stop().await?;
@@ -73,7 +74,7 @@ async fn start(args: &GroupsArgs, scratch: &Scratch, nodes: usize, name: &str, p
     Ok(cluster)
 }
 
-/// The load on few partitions and on many, one after the other.
+/// Runs the load alternately on few and on many partitions.
 fn in_turns(args: &GroupsArgs, addresses: Vec<String>, progress: &ProgressBar) -> Result<Vec<Turn>> {
     let server = ServerArgs { spawn: false, dir: None, server_cpus: None, client_cpus: Vec::new(), server_memory: None, program: None };
     let nodes = addresses.len();

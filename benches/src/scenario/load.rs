@@ -1,4 +1,4 @@
-//! The scenarios of one load: produce, consume, from end to end, replay, and produce beside a replay.
+//! The single-workload scenarios: produce, consume, end-to-end, replay, and produce during a replay.
 
 use super::bench::Bench;
 use crate::{
@@ -16,14 +16,14 @@ use crate::{
 use anyhow::{Result, bail, ensure};
 use std::time::{Duration, Instant};
 
-/// How much of a core's attention a replay asks for.
+/// Read mode of a replay: one pass at background priority.
 const REPLAY: Reading = Reading::Once { background: true };
-/// Loading is done with so many requests under way per connection.
+/// Requests in flight per connection while preloading.
 const LOAD_IN_FLIGHT: usize = 8;
-/// In open loop without a rate: of what a closed loop reaches.
+/// Default rate of the mixed scenario, as a fraction of the closed-loop rate.
 const MIXED_SHARE: f64 = 0.3;
 
-/// Everything that was on, for the report.
+/// Returns the producer settings for the report.
 pub(super) fn on(work: &WorkArgs, shape: &Shape, pace: &Pace) -> Vec<(String, String)> {
     let acks = match work.acks {
         AcksArg::All => "all: every replica has synced (fdatasync) before the ack",
@@ -53,7 +53,7 @@ pub(super) fn on(work: &WorkArgs, shape: &Shape, pace: &Pace) -> Vec<(String, St
     ]
 }
 
-/// Producers as the command line has them.
+/// Builds the producer workload from the command-line options.
 pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: Pace) -> Result<Produce<Native>> {
     let produce = Produce {
         system: bench.system.clone(),
@@ -74,7 +74,7 @@ pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: 
     Ok(produce)
 }
 
-/// Consumers as the command line has them.
+/// Builds the consumer workload from the command-line options.
 pub(super) fn consumers(bench: &Bench, work: &WorkArgs, topics: &[Topic], reading: Reading) -> Consume<Native> {
     let all = topics.iter().map(|topic| topic.partitions).sum();
     Consume {
@@ -104,7 +104,7 @@ fn offered(pace: &Pace) -> Option<f64> {
     if let Pace::Open { per_s, .. } = pace { Some(*per_s) } else { None }
 }
 
-/// Fills topics with so many bytes, as fast as it goes.
+/// Preloads the topics with `bytes` bytes at full speed.
 pub(super) fn load(bench: &Bench, work: &WorkArgs, topics: &[Topic], bytes: u64) -> Result<Run> {
     let mut produce = producers(bench, work, topics, Pace::Closed { in_flight: LOAD_IN_FLIGHT })?;
     produce.bytes_all = Some(bytes);
@@ -115,7 +115,7 @@ pub(super) fn load(bench: &Bench, work: &WorkArgs, topics: &[Topic], bytes: u64)
     Ok(run)
 }
 
-/// The steps that the command line asks for: their names and paces. `of_max` measures what a closed loop reaches.
+/// Returns the name and mode of each step. `of_max` measures the closed-loop rate.
 fn steps(pace: &PaceArgs, in_flight: usize, mut of_max: impl FnMut() -> Result<f64>) -> Result<Vec<(String, Pace)>> {
     if pace.rate.is_empty() {
         return Ok(vec![("closed loop".into(), Pace::Closed { in_flight })]);
@@ -166,7 +166,7 @@ pub(super) fn consume(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     finish(bench, args, &topics, vec![loaded, run])
 }
 
-/// What is on where is read.
+/// Returns the consumer settings for the report.
 pub(super) fn reading_on(work: &WorkArgs, connections: usize, what: &str) -> Vec<(String, String)> {
     let row = |name: &str, value: String| (name.to_owned(), value);
     vec![
@@ -247,7 +247,7 @@ pub(super) fn mixed(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     finish(bench, args, &all, runs)
 }
 
-/// Producers with a replay at full speed beside them, from threads that give way to the producers' own.
+/// Runs producers concurrently with a full-speed replay on low-priority threads.
 pub(super) fn beside_replay(
     bench: &Bench,
     work: &WorkArgs,

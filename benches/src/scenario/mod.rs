@@ -1,7 +1,10 @@
-//! What `millpond bench` runs: the server, the load and the results of each scenario.
+//! The scenarios of `millpond bench`: each sets up servers, applies load and reports results.
 //!
-//! In reading order: [`bench`] the server and one measurement · [`load`] the scenarios of one load · [`suite`] the named set ·
-//! [`replication`] one node and several in turns · [`groups`] many partitions and few.
+//! - [`bench`]: the server and a single measurement
+//! - [`load`]: single-workload scenarios
+//! - [`suite`]: the benchmark suite
+//! - [`replication`]: a single node against a cluster
+//! - [`groups`]: many partitions against few
 
 mod bench;
 mod groups;
@@ -37,7 +40,7 @@ pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
     print(&results, common)
 }
 
-/// Runs a scenario and writes its results to where the command line says.
+/// Runs a scenario and writes its results to the requested files.
 fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
     let progress = spinner(common);
     let (results, out) = match &args.scenario {
@@ -96,7 +99,7 @@ fn print(results: &Results, common: &Common) -> Result<()> {
     use std::io::Write;
     let text = if common.json { serde_json::to_string(results).context("writing results as JSON")? } else { report::table::text(results) };
     match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
-        // Whoever read our output has gone.
+        // The reader of stdout has exited.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         done => done.context("writing to standard output"),
     }

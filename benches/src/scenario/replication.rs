@@ -1,10 +1,8 @@
-//! What replication costs: the same load on a node that is alone and on a cluster, in turns, with both of them up all the time.
+//! Measures replication overhead by alternating the same load between a single node and a cluster, both running throughout.
 //!
-//! Throughput is what a closed loop reaches. The ack is held against that of a node alone at the same rates for both, [`RATE_SHARES`] of what the slower one
-//! reached: in a closed loop with full CPUs the mean ack is the number of requests in flight by the throughput (Little's law), which says nothing that the
-//! throughput does not say. For the same reason what is promised of the ack is held against the rates at which the machine's CPUs are at most
-//! [`BUSY_MAX`] busy while the cluster serves: all nodes share them here, so that above it requests wait for a CPU, as they would for machines that are too
-//! small. All rates are printed.
+//! Throughput is measured in a closed loop. Ack latency is compared at equal rates, [`RATE_SHARES`] of the slower side's throughput. In a CPU-bound closed loop, mean latency is just requests in flight divided by throughput (Little's law) and adds no information.
+//!
+//! For the same reason, the latency target applies only to rates at which the cluster run keeps CPU utilization at or below [`BUSY_MAX`]. All nodes share this machine's CPUs, so above that limit requests queue for a CPU as they would on undersized machines. All rates are printed.
 
 use super::{bench::Bench, load::produce_run};
 use crate::{
@@ -27,27 +25,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A cluster that has just been started, or got a topic, is whole within this time.
+/// Time allowed for the cluster to become healthy after startup or topic creation.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Round trips measured.
 const PINGS: usize = 500;
-/// What is promised: at least this share of the throughput of a node alone...
+/// Target: the minimum cluster throughput relative to a single node.
 const THROUGHPUT_MIN: f64 = 0.3;
-/// ...and the median ack in less than this many times that of a node alone, and a round trip.
+/// Target: median ack latency below this multiple of a single node's, plus one round trip.
 const ACK_MAX: f64 = 2.0;
 
-/// Of what the slower side reaches in closed loop, so much is sent to both while acks are compared.
+/// Rates for the latency comparison, as fractions of the slower side's closed-loop rate.
 const RATE_SHARES: [f64; 4] = [0.0625, 0.125, 0.25, 0.5];
-/// The ack is promised where the machine's CPUs are no busier than this.
+/// Maximum CPU utilization of the machine at which the latency target applies.
 const BUSY_MAX: f64 = 0.5;
 
-/// What one turn measured.
+/// Measurements of one run.
 #[derive(Clone, Debug, Serialize)]
 struct Turn {
     nodes: usize,
-    /// Of what the slower side reached in closed loop, so much was to be sent; none in closed loop.
+    /// Offered rate as a fraction of the slower side's closed-loop rate; `None` in a closed loop.
     share: Option<f64>,
-    /// Share of the time that the machine's CPUs were busy with anything, 0 to 1.
+    /// CPU utilization of the whole machine, from 0 to 1.
     cpus_busy: f64,
     bytes_per_s: f64,
     batches_per_s: f64,
@@ -62,22 +60,22 @@ struct Summary {
     turns: Vec<Turn>,
     throughput_ratio: f64,
     closed_ack_p50_ratio: f64,
-    /// At the same rates for both.
+    /// Latency comparisons at equal rates.
     acks: Vec<Ack>,
     throughput_is_met: bool,
     ack_is_met: bool,
 }
 
-/// Median acks at one rate.
+/// Comparison of median ack latency at one rate.
 #[derive(Debug, PartialEq, Serialize)]
 struct Ack {
     share: f64,
-    /// While the cluster served.
+    /// CPU utilization during the cluster's runs.
     cpus_busy: f64,
     p50_ratio: f64,
-    /// That of a node alone allows so much.
+    /// Limit for `p50_ratio`, derived from the single node's latency.
     ratio_max: f64,
-    /// What is promised of the ack counts here.
+    /// Whether the latency target applies at this rate.
     counts: bool,
 }
 
@@ -87,7 +85,7 @@ impl Ack {
     }
 }
 
-/// Runs it. Its servers are gone afterwards, however it ends.
+/// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &ReplicationArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
     ensure!((2..=9).contains(&args.nodes), "two nodes at least, and nine at most");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the servers")?;
@@ -97,7 +95,7 @@ pub(super) fn run(args: &ReplicationArgs, common: &Common, progress: &ProgressBa
             why = interrupted() => bail!("{why}"),
         }
     });
-    // What measures ends with the process; its servers are gone.
+    // Do not wait for a measurement thread: its servers are gone and it ends with the process.
     runtime.shutdown_background();
     progress.finish_and_clear();
     print(&done?, common.json)
@@ -131,7 +129,7 @@ async fn sides(args: &ReplicationArgs, progress: &ProgressBar) -> Result<Summary
                 let at = rate_per_s.map_or_else(String::new, |rate| format!(" at {} batches/s", show_count(rate)));
                 let name = format!("turn {} of {}, {nodes} {}{at}", turn + 1, args.turns, if nodes == 1 { "node" } else { "nodes" });
                 let (args, progress) = (args.clone(), progress.clone());
-                // It has threads and runtimes of its own.
+                // The load generator starts its own threads and runtimes.
                 let measured = tokio::task::spawn_blocking(move || measure(&args, addresses, rate_per_s, &name, &progress)).await;
                 let (run, cpus_busy) = measured.context("the thread that measures")??;
                 if share.is_none() {
@@ -186,7 +184,7 @@ fn measure(
     Ok((run, cpus_busy))
 }
 
-/// The median time to a server and back, without anything to do there, in ns.
+/// Returns the median round-trip time of a ping, in nanoseconds.
 async fn ping(address: &str) -> Result<f64> {
     let mut conn: Conn = Native::new(&[address.to_owned()]).any().await?;
     let mut times = Vec::new();

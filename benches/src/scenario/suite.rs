@@ -1,5 +1,6 @@
-//! The named set behind the table of the README. Each row measures both of its sides in turns on the same machine, one right
-//! after the other, with a server started for the row; what is judged is a ratio of the two.
+//! The benchmark suite behind the table in the README.
+//!
+//! Each row starts a new server and measures it and a baseline back to back on the same machine. The result is usually the ratio of the two.
 
 use super::{
     bench::Bench,
@@ -17,18 +18,17 @@ use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 use std::time::Duration;
 
-/// Size of the file of a limit run.
+/// File size for the raw disk measurements.
 const LIMIT_FILE_BYTES: u64 = 1 << 30;
-/// How long each of its measurements takes, at most.
+/// Maximum duration of each raw disk measurement.
 const LIMIT_DURATION: Duration = Duration::from_secs(3);
-/// Memory of the server, unless the command line says otherwise: what it keeps of the newest data is a part of it.
+/// Default server memory, which includes the in-memory tail.
 const MEMORY: &str = "1GiB";
-/// Recent data is so much: it stays in that part.
+/// Data size of the `recent` row, which fits in the in-memory tail.
 const RECENT_BYTES: u64 = 256 << 20;
-/// A server that has just started makes its journal files and grows into its memory; so much is sent before a row is measured,
-/// so that it uses both again.
+/// Bytes written before each row, so that the measured server reuses journal files and memory instead of allocating them.
 const PRIME_BYTES: u64 = 768 << 20;
-/// Between two steps of a row, for background work of the step before to come to rest.
+/// Pause between the steps of a row, for background work to finish.
 const REST: Duration = Duration::from_millis(300);
 
 type Runner = fn(&mut Suite<'_>) -> Result<Row>;
@@ -55,7 +55,7 @@ struct Suite<'a> {
     limits: Vec<Limit>,
 }
 
-/// Runs the rows that are asked for.
+/// Runs the selected rows.
 pub(super) fn run(args: &SuiteArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
     for name in &args.only {
         let known: Vec<&str> = ROWS.iter().map(|row| row.0).collect();
@@ -86,7 +86,7 @@ pub(super) fn run(args: &SuiteArgs, common: &Common, progress: &ProgressBar) -> 
     bench.finish()
 }
 
-/// The load of a row before it says what differs: 16 KiB batches, 64 connections, 16 partitions.
+/// Returns the default workload: 16 KiB batches, 64 connections, 16 partitions.
 fn work() -> WorkArgs {
     WorkArgs {
         connections: 64,
@@ -118,7 +118,7 @@ fn single(connections: usize, partitions: usize) -> WorkArgs {
 const CLOSED: Pace = Pace::Closed { in_flight: 1 };
 
 impl Suite<'_> {
-    /// See [`PRIME_BYTES`].
+    /// Warms up the server by writing up to [`PRIME_BYTES`].
     fn prime(&mut self) -> Result<()> {
         let topics = self.bench.topics(1, 16)?;
         let work = WorkArgs { batch_bytes: 64 << 10, ..work() };
@@ -126,7 +126,7 @@ impl Suite<'_> {
         self.bench.drop_topics(&topics)
     }
 
-    /// Produces for the time of a run, to topics of its own.
+    /// Runs one produce measurement on temporary topics.
     fn produce(&mut self, name: &str, work: &WorkArgs, pace: Pace) -> Result<Run> {
         let topics = self.bench.topics(work.topics, work.partitions)?;
         std::thread::sleep(REST);
@@ -143,7 +143,7 @@ impl Suite<'_> {
         run
     }
 
-    /// The limit of the disk, on the server's CPU, while the server rests.
+    /// Measures the raw disk on the server's CPU while the server is idle.
     fn limit(&mut self, write_bytes: usize, writers: usize, reads: bool) -> Result<Limit> {
         std::thread::sleep(REST);
         let spec = LimitSpec {
@@ -176,7 +176,7 @@ impl Suite<'_> {
     }
 }
 
-/// How full the server's CPUs were, over the runs of a row.
+/// Returns the median CPU utilization of the server over `runs`.
 fn core(runs: &[&Run]) -> f64 {
     let shares: Vec<f64> = runs.iter().filter_map(|run| Some(run.server.as_ref()?.fullness())).collect();
     median(&shares)
@@ -198,7 +198,7 @@ fn produce(suite: &mut Suite<'_>) -> Result<Row> {
         row.turns.push(ratio(Value::BytesPerS(run.bytes_per_s()), Value::BytesPerS(limit)));
         runs.push(run);
     }
-    // The same bytes with more under way per connection: what the network's round trips cost.
+    // More requests in flight per connection show the cost of network round trips.
     let deep = suite.produce("64 connections, 8 in flight", &work(), Pace::Closed { in_flight: 8 })?;
     row.notes.push(format!("with 8 requests in flight per connection: {}", Value::BytesPerS(deep.bytes_per_s()).show()));
     row.core = core(&runs.iter().collect::<Vec<_>>());
@@ -333,7 +333,7 @@ fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
     let loaded = suite.keep(loaded);
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
-        // Nothing of it is in memory after a restart but what is not settled yet, and files are read past the page cache.
+        // After a restart only unflushed entries are in memory, and file reads bypass the page cache.
         suite.bench.restart(false)?;
         let limit = suite.limit(16 << 10, 1, true)?;
         let (run, _) = replay_run(&suite.bench, &load_work, &topics, &format!("{}: everything once", suite.name))?;

@@ -61,7 +61,7 @@ fn end_to_end_and_mixed_have_both_sides() {
 }
 
 #[test]
-fn an_unknown_row_of_the_suite_is_refused_with_their_names() {
+fn unknown_suite_row_error_lists_valid_names() {
     let mock = Mock::start();
     let cli = Cli::try_parse_from(["bench", "suite", "--only", "nothing"]).map_err(|e| e.to_string()).expect("it parses");
     let common = Common { servers: vec![mock.address.clone()], json: false, quiet: true };

@@ -35,7 +35,7 @@ fn metrics_are_added_up_over_their_labels() {
 }
 
 #[test]
-fn what_was_used_is_the_difference_of_two_looks() {
+fn usage_is_the_difference_of_two_samples() {
     let look = |syncs: f64, user_s: f64| {
         let cpu = crate::machine::usage::Cpu { user_s, system_s: 1.0 };
         let process = Process { cpu, threads: [("core-0".to_owned(), cpu)].into(), ..Process::default() };
@@ -50,7 +50,7 @@ fn what_was_used_is_the_difference_of_two_looks() {
 }
 
 #[test]
-fn a_program_that_does_not_serve_is_an_error_with_its_log() {
+fn exit_during_startup_is_an_error() {
     let data = std::env::temp_dir().join(format!("millpond-bench-no-server-{}", std::process::id()));
     let spec = ServerSpec { program: "/bin/false".into(), data: data.clone(), cpus: vec![0], memory: None };
     let error = Server::start(&spec).expect_err("it does not serve");
@@ -60,7 +60,7 @@ fn a_program_that_does_not_serve_is_an_error_with_its_log() {
 }
 
 #[test]
-fn a_number_alone_is_a_count_of_cores_and_a_cpu_in_a_list() {
+fn single_number_is_a_count_for_cpus_and_an_id_for_cpu_list() {
     let allowed = [0, 2, 3];
     assert_eq!(cpus("2", &allowed).expect("a count"), [0, 2]);
     assert_eq!(cpus("2-3", &allowed).expect("a list"), [2, 3]);

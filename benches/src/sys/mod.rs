@@ -1,6 +1,6 @@
-//! The few calls of the kernel that std does not offer, each with a safe face. All `unsafe` of this crate is in this folder.
+//! Safe wrappers for system calls that std lacks. All `unsafe` code of this crate is in this module.
 //!
-//! CPU affinity, a timer of microseconds, signals to a child, room for a file; [`ring`] is io_uring over aligned memory for the limit run.
+//! They cover CPU affinity, a microsecond timer, signals and file preallocation. [`ring`] wraps io_uring with aligned memory for the raw disk benchmark.
 
 #![expect(unsafe_code, reason = "affinity, timerfd, signals and io_uring have no safe face in std")]
 
@@ -42,19 +42,19 @@ pub fn pin_thread(cpus: &[usize]) -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Lets all other threads of the same CPU go first (nice 19), this thread only.
+/// Sets the calling thread to the lowest scheduling priority (nice 19).
 pub fn give_way() -> io::Result<()> {
     // SAFETY: no memory is involved; 0 is the calling thread.
     let done = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Asks a child of ours to stop (SIGTERM). It must not have been waited for: until then nobody else has its pid.
+/// Sends SIGTERM to a child process. The child must not have been reaped, or its pid may have been reused.
 pub fn ask_to_stop(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGTERM)
 }
 
-/// Gives a file room on its disk, so many bytes from `at` on.
+/// Allocates `bytes` of disk space for `file` at offset `at` (`fallocate`).
 pub fn allocate(file: &mut File, at: u64, bytes: u64) -> io::Result<()> {
     let offset = |n: u64| libc::off_t::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
     // SAFETY: no memory is involved, and the descriptor is open as long as the file is.
@@ -62,19 +62,19 @@ pub fn allocate(file: &mut File, at: u64, bytes: u64) -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Has the disk take all that was written to the file system on which this file lies. Blocks.
+/// Syncs the file system that contains `file` (`syncfs`). Blocks.
 pub fn sync_file_system(file: &File) -> io::Result<()> {
     // SAFETY: no memory is involved, and the descriptor is open as long as the file is.
     let done = unsafe { libc::syncfs(file.as_raw_fd()) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Stops a child of ours where it is (SIGSTOP). It must not have been waited for.
+/// Sends SIGSTOP to a child process, which must not have been reaped.
 pub fn pause(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGSTOP)
 }
 
-/// Lets a child of ours go on (SIGCONT). It must not have been waited for.
+/// Sends SIGCONT to a child process, which must not have been reaped.
 pub fn resume(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGCONT)
 }
@@ -86,16 +86,16 @@ fn signal(pid: u32, signal: libc::c_int) -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// A timer that is exact to some microseconds, where tokio's is to a millisecond: intended send times need it.
+/// A timer with microsecond precision for open-loop send times; Tokio's has only millisecond precision.
 #[derive(Debug)]
 pub struct Timer {
     fd: AsyncFd<File>,
 }
 
 impl Timer {
-    /// A timer that is not running. Must be made inside a tokio runtime.
+    /// Creates a disarmed timer. Must be called within a Tokio runtime.
     pub fn new() -> io::Result<Self> {
-        // SAFETY: no memory is involved; a descriptor that the call returns is ours alone.
+        // SAFETY: no memory is involved, and the returned descriptor has no other owner.
         let fd = unsafe {
             let fd = libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC);
             if fd < 0 {
@@ -103,12 +103,12 @@ impl Timer {
             }
             OwnedFd::from_raw_fd(fd)
         };
-        // SAFETY: the file is moved into the `AsyncFd`, stays open until that goes, and always names the same descriptor.
+        // SAFETY: the file is moved into the `AsyncFd`, stays open until that is dropped, and always returns the same descriptor.
         let fd = unsafe { AsyncFd::register_with_interest(File::from(fd), Interest::READABLE)? };
         Ok(Self { fd })
     }
 
-    /// Returns at `at`, or at once if that has passed. Dropping the future is harmless.
+    /// Waits until `at`, returning immediately if it has passed. Cancel safe.
     pub async fn until(&self, at: Instant) -> io::Result<()> {
         let left = at.saturating_duration_since(Instant::now());
         if left.is_zero() {
@@ -131,7 +131,7 @@ impl Timer {
     fn arm(&self, left: Duration) -> io::Result<()> {
         let value = libc::timespec { tv_sec: left.as_secs() as libc::time_t, tv_nsec: libc::c_long::from(left.subsec_nanos() as i32) };
         let spec = libc::itimerspec { it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
-        // SAFETY: `spec` lives across the call, and no old value is asked for.
+        // SAFETY: `spec` outlives the call, and the old-value pointer may be null.
         let done = unsafe { libc::timerfd_settime(self.fd.as_raw_fd(), 0, &spec, std::ptr::null_mut()) };
         if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }

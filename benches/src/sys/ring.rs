@@ -1,8 +1,6 @@
-//! A small io_uring for the limit run: one file, registered, and buffers of our own that the kernel reads and writes while an
-//! operation is under way.
+//! A minimal io_uring wrapper for the raw disk benchmark, with one registered file and owned buffers.
 //!
-//! The safe face: a [`Ring`] owns both the file and the memory, hands out the memory only while nothing is in flight
-//! ([`Ring::memory`]), and waits for all operations before it goes.
+//! The kernel accesses the buffers while operations are in flight. The API is safe because a [`Ring`] owns both the file and the memory, lends the memory only while nothing is in flight ([`Ring::memory`]), and waits for all operations on drop.
 
 use io_uring::{IoUring, opcode, squeue, types};
 use std::{
@@ -13,7 +11,7 @@ use std::{
     ptr::NonNull,
 };
 
-/// Alignment of memory, positions and lengths: what O_DIRECT asks for on every disk that we know.
+/// Alignment of buffers, offsets and lengths; sufficient for O_DIRECT on all known disks.
 pub const ALIGN: usize = 4096;
 
 /// Aligned, zeroed memory.
@@ -37,7 +35,7 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout, and nobody holds a reference: the ring has waited for its operations.
+        // SAFETY: allocated with this layout, and no references remain: the ring has waited for its operations.
         unsafe { dealloc(self.start.as_ptr(), self.layout) }
     }
 }
@@ -47,21 +45,21 @@ pub struct Ring {
     ring: IoUring,
     memory: Memory,
     in_flight: usize,
-    // Last: the kernel has its own reference, but this one names the file.
+    // Dropped last, although the kernel holds its own reference to the file.
     _file: File,
 }
 
-/// What an operation returned.
+/// Result of a completed operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Completed {
-    /// The number that it was given.
+    /// The tag given when the operation was queued.
     pub tag: u64,
     /// Bytes moved; 0 for a sync.
     pub bytes: usize,
 }
 
 impl Ring {
-    /// A ring with room for `depth` operations, and `memory_bytes` of memory for them, zeroed.
+    /// Creates a ring with capacity for `depth` operations and `memory_bytes` of zeroed buffer memory.
     pub fn new(file: File, depth: usize, memory_bytes: usize) -> io::Result<Self> {
         let depth = u32::try_from(depth.next_power_of_two()).map_err(|_| io::Error::other("a ring so deep cannot be"))?;
         let ring = IoUring::builder().setup_single_issuer().setup_coop_taskrun().build(depth)?;
@@ -69,13 +67,13 @@ impl Ring {
         Ok(Self { ring, memory: Memory::new(memory_bytes)?, in_flight: 0, _file: file })
     }
 
-    /// The memory, to fill or to look at.
+    /// Returns the buffer memory.
     ///
     /// # Panics
-    /// If operations are under way: a mistake of the caller.
+    /// If operations are in flight.
     pub fn memory(&mut self) -> &mut [u8] {
         assert_eq!(self.in_flight, 0, "the kernel still uses the memory");
-        // SAFETY: the memory is ours, initialised, as long as this, and no operation is under way.
+        // SAFETY: the memory is owned by `self`, initialised and of this length, and no operation is in flight.
         unsafe { std::slice::from_raw_parts_mut(self.memory.start.as_ptr(), self.memory.layout.size()) }
     }
 
@@ -111,8 +109,9 @@ impl Ring {
         Ok(())
     }
 
-    /// Hands queued operations to the kernel and waits until at least `wanted` have completed; calls `each` for all that have.
-    /// An operation that failed is an error here.
+    /// Submits queued operations, waits for at least `wanted` completions and calls `each` for every successful one.
+    ///
+    /// Returns an error if any operation failed.
     pub fn wait(&mut self, wanted: usize, mut each: impl FnMut(Completed)) -> io::Result<()> {
         self.ring.submit_and_wait(wanted.min(self.in_flight))?;
         let mut failed = None;
@@ -133,8 +132,7 @@ impl Drop for Ring {
     fn drop(&mut self) {
         while self.in_flight > 0 {
             let before = self.in_flight;
-            // A failed operation has ended too. If the ring itself is broken there is nothing to wait for, and the memory must
-            // not be given back: it is better leaked.
+            // A failed operation counts as completed. If the ring itself is broken, leak the memory, because the kernel may still use it.
             if self.wait(1, |_| ()).is_err() && self.in_flight == before {
                 let leaked = Memory::new(ALIGN).map(|small| std::mem::replace(&mut self.memory, small));
                 std::mem::forget(leaked);

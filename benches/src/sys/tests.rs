@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_pinned_thread_may_run_there_only() {
+fn pinning_restricts_thread_affinity() {
     std::thread::spawn(|| {
         let allowed = cpus_allowed().expect("the kernel tells");
         let last = *allowed.last().expect("at least one CPU");

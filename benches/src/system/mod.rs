@@ -1,5 +1,6 @@
-//! The seam: what the harness asks of a system that it measures. [`native`] is Millpond's own protocol; another system is
-//! another module beside it that implements these three traits.
+//! The traits through which the harness drives a system under test.
+//!
+//! [`native`] implements them for Millpond's own protocol. Another system needs a sibling module that implements the same three traits.
 //!
 //! ```text
 //!   System ── create / drop a topic
@@ -7,8 +8,7 @@
 //!     └── consumer(spec): one connection    next() ──> bytes, records, stamps
 //! ```
 //!
-//! Time is the driver's: a producer neither waits before it sends nor measures. What is sent was built before the run
-//! ([`crate::batches`]), so that the generator costs little CPU beside the server it shares a machine with.
+//! The load generator controls timing: a producer neither delays sends nor measures them. Batches are built before the run ([`crate::batches`]), so the generator takes little CPU from a server on the same machine.
 
 pub mod native;
 
@@ -16,43 +16,43 @@ use crate::batches::Shape;
 use anyhow::Result;
 use std::{rc::Rc, time::Instant};
 
-/// A topic to be made for a run.
+/// A topic to create for a run.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
     /// Partitions.
     pub partitions: usize,
 }
 
-/// What an ack means.
+/// Acknowledgement level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// Every replica that must has synced.
+    /// All required replicas have synced the batch.
     Synced,
-    /// The leader has it in memory.
+    /// The leader has the batch in memory.
     Leader,
 }
 
-/// One connection out of several.
+/// The position of a connection among all connections of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seat {
-    /// Its number, from 0.
+    /// The connection's number, from 0.
     pub number: usize,
-    /// Connections in all, at least 1.
+    /// Total number of connections, at least 1.
     pub of: usize,
 }
 
-/// A connection that sends.
+/// Configuration of a producer connection.
 #[derive(Clone, Debug)]
 pub struct ProducerSpec {
-    /// Which connection it is.
+    /// The position of this connection in the workload.
     pub seat: Seat,
-    /// Where to.
+    /// The topics to write to.
     pub topics: Vec<Topic>,
-    /// What.
+    /// The shape of the batches.
     pub shape: Rc<Shape>,
-    /// What an ack means.
+    /// Acknowledgement level.
     pub acks: Acks,
     /// Batches carry a producer's id and sequences.
     pub idempotent: bool,
@@ -60,108 +60,109 @@ pub struct ProducerSpec {
     pub stamp_since: Option<Instant>,
 }
 
-/// How a consumer reads.
+/// The read mode of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// From the end on, what comes.
+    /// Reads new records from the end of the log.
     Follow,
-    /// From the start to where the end is now, once, at full speed. `background` asks the system to give it less than others.
+    /// Reads once at full speed, from the start to the current end.
     Once {
-        /// As a replay beside live traffic.
+        /// Whether to request replay priority, which yields to live traffic.
         background: bool,
     },
-    /// The same, again and again.
+    /// Reads from the start to the current end repeatedly.
     Again {
-        /// As a replay beside live traffic.
+        /// Whether to request replay priority, which yields to live traffic.
         background: bool,
     },
 }
 
-/// A connection that reads.
+/// Configuration of a consumer connection.
 #[derive(Clone, Debug)]
 pub struct ConsumerSpec {
-    /// Which connection it is.
+    /// The position of this connection in the workload.
     pub seat: Seat,
-    /// From where.
+    /// The topics to read.
     pub topics: Vec<Topic>,
-    /// How.
+    /// The read mode.
     pub reading: Reading,
-    /// Bytes to ask for at a time.
+    /// Bytes per fetch.
     pub fetch_bytes: usize,
     /// Check the checksum of every batch.
     pub verify: bool,
-    /// Take the stamps out of what was sent in this shape with [`ProducerSpec::stamp_since`].
+    /// If set, extracts the send times from batches of this shape, as written with [`ProducerSpec::stamp_since`].
     pub stamps_of: Option<Rc<Shape>>,
 }
 
-/// A batch was answered.
+/// The response to a produced batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The slot it was put with; free again.
+    /// The slot passed to `put`, which is now free.
     pub slot: usize,
-    /// False if the system had no room and took nothing.
+    /// False if the system rejected the batch as overloaded.
     pub taken: bool,
 }
 
-/// What a consumer got at once.
+/// Result of one fetch.
 #[derive(Clone, Debug, Default)]
 pub struct Chunk {
     /// Records.
     pub records: u64,
     /// Bytes of batches as stored.
     pub bytes: u64,
-    /// When the request was sent; `None` where nothing was asked for.
+    /// The time at which the request was sent; `None` if there was no request.
     pub asked: Option<Instant>,
     /// Intended send times, one per batch, in ns.
     pub stamps: Vec<u64>,
-    /// There is no more.
+    /// Whether there is nothing left to read.
     pub over: bool,
 }
 
 /// A system under test. Futures run on one thread.
 pub trait System: Clone + Send + Sync + 'static {
-    /// A connection that sends.
+    /// A producer connection.
     type Producer: Producer + 'static;
-    /// A connection that reads.
+    /// A consumer connection.
     type Consumer: Consumer + 'static;
 
-    /// Its name and version, for the report.
+    /// Returns the system's name and version for the report.
     fn describe(&self) -> impl Future<Output = Result<String>>;
 
-    /// Makes a topic, empty, ready to be used.
+    /// Creates an empty topic that is ready for use.
     fn create(&self, topic: &Topic) -> impl Future<Output = Result<()>>;
 
-    /// Removes it.
+    /// Deletes a topic.
     fn delete(&self, topic: &Topic) -> impl Future<Output = Result<()>>;
 
-    /// Opens a connection that sends.
+    /// Opens a producer connection.
     fn producer(&self, spec: ProducerSpec) -> impl Future<Output = Result<Self::Producer>>;
 
-    /// Opens a connection that reads.
+    /// Opens a consumer connection.
     fn consumer(&self, spec: ConsumerSpec) -> impl Future<Output = Result<Self::Consumer>>;
 }
 
-/// A connection that sends.
+/// A producer connection.
 pub trait Producer {
-    /// Partitions that this connection sends to; at least 1.
+    /// Returns the number of partitions that this connection writes to; at least 1.
     fn lanes(&self) -> usize;
 
-    /// Puts a batch on its way to a partition. `slot` comes back with its ack. `intended` is when it was to be sent.
+    /// Queues a batch for a partition. `slot` is returned with its ack; `intended` is its scheduled send time.
     ///
     /// # Errors
     /// If the connection is broken.
     fn put(&mut self, slot: usize, lane: usize, intended: Instant) -> Result<()>;
 
-    /// Sends what was put and is not sent yet, and adds the acks that have come, at least one. Waits forever if nothing is
-    /// under way. Dropping the future loses neither bytes nor acks.
+    /// Sends queued batches, waits for at least one ack and appends the acks to `acks`.
+    ///
+    /// Waits forever if nothing is in flight. Cancel safe: dropping the future loses neither bytes nor acks.
     fn turn(&mut self, acks: &mut Vec<Ack>) -> impl Future<Output = Result<()>>;
 
-    /// Records and bytes of the batches that it sends.
+    /// Returns the number of records and bytes per batch.
     fn batch(&self) -> (u64, u64);
 }
 
-/// A connection that reads.
+/// A consumer connection.
 pub trait Consumer {
-    /// The next bytes.
+    /// Fetches the next data into `chunk`.
     fn next(&mut self, chunk: &mut Chunk) -> impl Future<Output = Result<()>>;
 }

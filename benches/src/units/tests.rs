@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn sizes_counts_and_spans_are_read_as_people_write_them() {
+fn sizes_counts_and_durations_are_parsed() {
     assert_eq!(bytes("4096"), Ok(4096));
     assert_eq!(bytes("16KiB"), Ok(16384));
     assert_eq!(bytes("1.5 MiB"), Ok(1_572_864));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 const KINDS: [Kind; 7] = [Kind::Kill, Kind::Pause, Kind::Cut, Kind::OneWay, Kind::Pair, Kind::Slow, Kind::Full];
 
 #[test]
-fn nothing_happens_twice_to_a_node_at_a_time_and_all_ends() {
+fn faults_never_overlap_on_a_node_and_end_in_time() {
     let mut seen = BTreeSet::new();
     let mut two_at_once = 0;
     for seed in 0..200 {

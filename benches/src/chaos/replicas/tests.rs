@@ -10,15 +10,15 @@ fn differences(a: &Held, b: &Held) -> Vec<String> {
 }
 
 #[test]
-fn replicas_that_hold_the_same_do_not_differ() {
+fn identical_replicas_do_not_differ() {
     let a = held(0, 6, &[(0, 3, 7), (4, 5, 8)]);
     assert!(differences(&a, &a).is_empty());
-    // A batch begins before the start that is told: one replica may still have it, and another not.
+    // A batch that begins before the log start offset may exist on only one of the replicas.
     assert!(differences(&held(2, 6, &[(0, 3, 7), (4, 5, 8)]), &held(2, 6, &[(4, 5, 8)])).is_empty());
 }
 
 #[test]
-fn other_bytes_other_batches_and_other_ends_are_found() {
+fn differing_bytes_batches_and_offset_ranges_are_detected() {
     let a = held(0, 6, &[(0, 3, 7), (4, 5, 8)]);
     assert_eq!(differences(&a, &held(0, 6, &[(0, 3, 7), (4, 5, 9)])).len(), 1);
     assert_eq!(differences(&a, &held(0, 6, &[(0, 3, 7)])), ["batch at 4: node 1 has ..=5 0000000000000008, node 2 has none"]);

@@ -11,7 +11,7 @@ fn healthy() -> (DescribeClusterReply, MetadataReply) {
 }
 
 #[test]
-fn a_cluster_is_whole_when_nothing_is_missing() {
+fn health_problems_are_reported() {
     let (cluster, metadata) = healthy();
     assert_eq!(missing(&cluster, &metadata, 3), None);
     let gone = || vec![TopicPartitions { topic: "t".into(), partitions: vec![0] }];

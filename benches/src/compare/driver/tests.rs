@@ -1,6 +1,6 @@
 use super::*;
 
-/// As the client in Java prints it.
+/// A report as printed by the Java client.
 const FIGURES: &str = r#"{"client":"kafka-clients 4.1.1","on":[["acks","-1"],["linger.ms","5"]],"seconds":3.000000,"records":600,"failed":0,"missing":0,"error":"","ack":{"count":600,"p50_ns":167641,"p99_ns":470286,"p999_ns":499122,"max_ns":499122},"end_to_end":null}"#;
 
 fn said() -> Said {
@@ -11,7 +11,7 @@ fn said() -> Said {
 }
 
 #[test]
-fn marks_figures_and_remarks_are_told_apart() {
+fn output_lines_are_classified() {
     assert_eq!(Line::parse("measuring\n").expect("a mark"), Line::Begin);
     assert_eq!(Line::parse("measured").expect("a mark"), Line::End);
     assert_eq!(Line::parse("SLF4J: no binding").expect("a remark"), Line::Remark);
@@ -19,7 +19,7 @@ fn marks_figures_and_remarks_are_told_apart() {
 }
 
 #[test]
-fn figures_of_a_client_are_read() {
+fn client_report_is_parsed() {
     let said = said();
     assert_eq!((said.records, said.ack.p99_ns, said.end_to_end), (600, 470_286, None));
     assert_eq!(said.on[1], ("linger.ms".to_owned(), "5".to_owned()));
@@ -32,7 +32,7 @@ fn figures_of_a_client_are_read() {
 }
 
 #[test]
-fn a_record_that_failed_or_was_not_seen_fails_the_comparison() {
+fn failed_or_missing_records_fail_the_comparison() {
     let failed = Said { failed: 2, error: "no room".into(), ..said() };
     assert_eq!(failed.check("java").expect_err("it failed").to_string(), "2 records of java failed, the last with: no room");
     assert!(Said { missing: 1, ..said() }.check("java").is_err());
@@ -40,7 +40,7 @@ fn a_record_that_failed_or_was_not_seen_fails_the_comparison() {
 }
 
 #[test]
-fn a_client_is_asked_for_its_defaults_unless_something_is_wanted() {
+fn linger_argument_is_passed_only_when_set() {
     let load = Load {
         topic: Topic { name: "t".into(), partitions: 3 },
         rate: None,

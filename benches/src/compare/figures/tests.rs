@@ -32,7 +32,7 @@ fn throughput_is_in_bytes_and_cpu_for_a_million_records() {
 }
 
 #[test]
-fn at_a_rate_both_ways_are_judged_by_their_p99() {
+fn fixed_rate_targets_apply_to_ack_and_end_to_end_p99() {
     let values = pace("java", &measured());
     let judged: Vec<&str> = values.iter().filter(|value| value.bound != Kind::None).map(|value| value.name.as_str()).collect();
     assert_eq!(judged, ["java: ack at the rate, p99", "java: end to end at the rate, p99"]);
@@ -40,7 +40,7 @@ fn at_a_rate_both_ways_are_judged_by_their_p99() {
 }
 
 #[test]
-fn rows_have_the_turns_of_each_system_and_its_bounds() {
+fn rows_contain_runs_and_targets_of_each_system() {
     let turn = |value| vec![Value::new("throughput", Unit::BytesPerS, value, Kind::Throughput)];
     let rounds = [vec![turn(1.0), turn(2.0)], vec![turn(3.0), turn(4.0)]];
     let bounds = [Bounds::default(), Bounds { throughput: Some(5.0), ..Bounds::default() }];
@@ -51,7 +51,7 @@ fn rows_have_the_turns_of_each_system_and_its_bounds() {
 }
 
 #[test]
-fn a_system_that_does_not_take_the_rate_is_told() {
+fn system_that_misses_the_rate_is_reported() {
     let figure = |value| Figure { turns: vec![value], wanted: None };
     let row = |unit| Row { name: "java: reached".into(), unit, figures: vec![figure(499.0), figure(101.0), figure(717.0)] };
     let systems: Vec<Side> = ["we", "they", "others"].map(|name| Side { name: name.into(), on: Vec::new() }).into();

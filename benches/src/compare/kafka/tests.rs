@@ -6,7 +6,7 @@ fn kafka(syncs: Syncs) -> Kafka {
 }
 
 #[test]
-fn one_setting_makes_it_sync() {
+fn sync_policy_changes_one_setting() {
     let dir = tempfile::tempdir().expect("a directory");
     let home = Home::new(dir.path(), 2).expect("ports are free");
     let lines = |syncs| kafka(syncs).settings(&home).lines().map(str::to_owned).collect::<Vec<_>>();

@@ -5,14 +5,14 @@ fn said(text: &str) -> Result<Value> {
 }
 
 #[test]
-fn the_answer_is_found_among_what_a_server_says() {
+fn response_is_found_in_server_output() {
     let ack =
         said("INFO {\"version\":\"2\"}\r\nPING\r\nMSG _INBOX.probe 1 28\r\n{\"stream\":\"events\", \"seq\":7}\r\n").expect("an answer");
     assert_eq!(ack["seq"], 7);
 }
 
 #[test]
-fn an_error_an_early_end_and_nobody_are_no_answer() {
+fn errors_eof_and_no_responders_fail() {
     let error = said("MSG _INBOX.probe 1 26\r\n{\"error\":{\"err_code\":10059}}\r\n").expect_err("cut off");
     assert_eq!(error.to_string(), "an answer that is no JSON");
     let error = said("MSG _INBOX.probe 1 28\r\n{\"error\":{\"err_code\":10059}}\r\n").expect_err("an error");
@@ -23,7 +23,7 @@ fn an_error_an_early_end_and_nobody_are_no_answer() {
 }
 
 #[test]
-fn one_setting_makes_it_sync() {
+fn sync_policy_changes_one_setting() {
     let dir = tempfile::tempdir().expect("a directory");
     let home = Home::new(dir.path(), 1).expect("a port is free");
     let settings = |syncs| NatsServer { program: "nats-server".into(), version: "2".into(), syncs, drivers: Vec::new() }.settings(&home);

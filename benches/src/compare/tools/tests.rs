@@ -13,14 +13,14 @@ fn the_version_of_java_is_read() {
 }
 
 #[test]
-fn a_tool_that_is_missing_is_named_with_what_to_do() {
+fn missing_tool_error_includes_name_and_advice() {
     let error = wait(says("no-such-tool-anywhere", &["-version"], "install it")).expect_err("it is not there");
     let text = error.to_string();
     assert!(text.contains("`no-such-tool-anywhere` is missing") && text.ends_with("install it"), "{text}");
 }
 
 #[test]
-fn what_is_not_fetched_whole_is_not_there() {
+fn failed_download_leaves_no_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let wanted = dir.path().join("jars");
     let failed = wait(fetched(&wanted, async |part: &Path| {

@@ -1,6 +1,6 @@
 use super::*;
 
-/// What a broker that knows of itself, and of a topic whose partitions have these leaders, says to Metadata 1.
+/// Encodes a Metadata v1 response with one broker and one topic with the given partition leaders.
 fn metadata(leaders: &[i32]) -> Vec<u8> {
     let mut body = Body::default();
     body.count(1).int(1).text("127.0.0.1").int(9092).short(-1);
@@ -28,7 +28,7 @@ fn leaders_are_counted() {
 }
 
 #[test]
-fn an_answer_that_ends_early_is_an_error_wherever_it_ends() {
+fn truncated_response_is_an_error_at_every_length() {
     let whole = metadata(&[1, 2]);
     for len in 0..whole.len() {
         assert!(Answer(&whole[..len]).led().is_err(), "after {len} bytes");
@@ -36,7 +36,7 @@ fn an_answer_that_ends_early_is_an_error_wherever_it_ends() {
 }
 
 #[test]
-fn the_error_of_a_batch_is_found() {
+fn produce_error_code_is_parsed() {
     let mut body = Body::default();
     body.count(1).text("events").count(1).int(0).short(6);
     assert_eq!(Answer(&body.0).produced().expect("well-formed"), 6);

@@ -1,24 +1,21 @@
-//! What was sent, promised and seen, and what a log may therefore hold: pure, and the heart of the crash test.
+//! The pure model of the crash test: tracks what was sent, acknowledged and read, and checks logs against it.
 //!
-//! A record names itself in its value, and all its other bytes follow from its name, so that whoever reads it can tell whether it was
-//! sent, by whom, to where, and whether each byte is right. A name is
+//! A record's value starts with its identity, from which all its other bytes are derived. A reader can therefore verify that the record was sent, by which producer, to which partition, and that every byte is correct. The format is
 //!
 //! ```text
 //! topic#life/partition producer number|filler ...
 //! ```
 //!
-//! where `life` grows when a topic of the same name is made anew, and `number` counts a producer's records in a partition from 0. A record
-//! is entered before it is handed to the client, and a promise when the client has it; so whatever a crash does in between,
-//! the ledger knows no less than the server.
+//! where `incarnation` increases when a topic is recreated, and `number` counts a producer's records in a partition from 0. A record is entered before it is passed to the client, and its ack after the client has received it. The ledger therefore knows every record the server can hold, whenever a crash happens.
 
 use std::{collections::BTreeMap, fmt::Write, time::Duration};
 
-/// Differences of one check that are listed; the others are counted.
+/// Maximum number of violations listed; the rest are only counted.
 const LISTED_MAX: usize = 12;
 /// The time of record 0, in milliseconds since 1970; each one is a millisecond later than the one before.
 const TIME_MS: i64 = 1_700_000_000_000;
 
-/// A record of a partition, by who sent it and his count of them.
+/// Identifies a record within a partition by its producer and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Id {
     pub(crate) producer: u32,
@@ -31,23 +28,23 @@ impl std::fmt::Display for Id {
     }
 }
 
-/// What a producer is promised.
+/// The delivery guarantees of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
-    /// An ack is for ever: it came after the sync.
+    /// Acknowledged records survive a crash, because the ack follows the sync.
     pub(crate) durable: bool,
-    /// Never twice, and in order: the producer is idempotent.
+    /// Records are in order and never duplicated.
     pub(crate) once: bool,
 }
 
-/// What became of a record, as far as its producer knows.
+/// Outcome of a send, as known to the producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It may be there or not.
+    /// The record may or may not be in the log.
     Unknown,
-    /// It is there, at this offset if the server said which.
+    /// The record was acknowledged, with its offset if the server returned one.
     Acked(Option<u64>),
-    /// It is not there, and will not be.
+    /// The record was rejected and must never appear in the log.
     Refused,
 }
 
@@ -58,44 +55,44 @@ struct Sender {
     fates: Vec<Fate>,
 }
 
-/// One partition of one life of a topic.
+/// Model of one partition of one topic incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
     senders: BTreeMap<u32, Sender>,
-    /// What readers saw.
+    /// Records observed by readers, by offset.
     seen: BTreeMap<u64, Id>,
-    /// The end that readers saw or were told, at least.
+    /// Lower bound of the end offset, from reads and audits.
     end: u64,
-    /// Where a trim that was acknowledged has put the start, and where one that was asked for may have.
+    /// Bounds of the log start offset: the highest acknowledged trim and the highest requested one.
     trimmed: (u64, u64),
 }
 
-/// A commit that took so long was tried more than once, most likely.
+/// Duration from which an offset commit was probably retried.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);
 
-/// What a committed position may be.
+/// Bounds on a group's committed offset for one partition.
 #[derive(Clone, Debug, Default)]
 struct Position {
     acked: Option<u64>,
     attempted: u64,
-    /// Those that were acknowledged late, and how late: of use to whoever asks why a position has gone back.
+    /// Latency of slow commits by offset, which helps diagnose a committed offset that regressed.
     slow: BTreeMap<u64, Duration>,
 }
 
 impl Position {
-    /// What is known of how a position came about.
+    /// Returns a note for error messages if the commit of `offset` was slow.
     fn history(&self, offset: Option<u64>) -> String {
         let slow = offset.and_then(|offset| self.slow.get(&offset));
         slow.map_or_else(String::new, |took| format!(" (the commit of {} took {took:.1?})", offset.unwrap_or_default()))
     }
 }
 
-/// Whether a topic is there.
+/// Whether a topic exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     There,
     Gone,
-    /// It was asked to come or to go, and not answered.
+    /// A create or delete request has no response yet.
     Unknown,
 }
 
@@ -108,14 +105,14 @@ pub(crate) struct Read<'a> {
     pub(crate) value: Option<&'a [u8]>,
 }
 
-/// Sums for the summary.
+/// Counters for the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Sums {
     pub(crate) sent: u64,
     pub(crate) acked: u64,
-    /// Not delivered, as far as the producer knows: of those, whose failure is no fault.
+    /// Records whose delivery failed from the producer's view; in a passing run, only tolerated failures.
     pub(crate) undelivered: u64,
-    /// By readers during the load and by checks, each time.
+    /// Records read by consumers and audits, including repeated reads.
     pub(crate) read: u64,
     pub(crate) commits: u64,
     pub(crate) trims: u64,
@@ -124,7 +121,7 @@ pub(crate) struct Sums {
 }
 
 impl Sums {
-    /// Both together.
+    /// Adds `more` to these counters.
     pub(crate) fn add(&mut self, more: Self) {
         self.sent += more.sent;
         self.acked += more.acked;
@@ -137,7 +134,7 @@ impl Sums {
     }
 }
 
-/// What is wrong, in sentences; few of many.
+/// The number of violations found and descriptions of the first few.
 #[derive(Debug, Default)]
 pub(crate) struct Wrong {
     pub(crate) listed: Vec<String>,
@@ -159,17 +156,17 @@ impl Wrong {
     }
 }
 
-/// See the module.
+/// The history of all operations, against which the server's state is checked.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// By label: `topic#life/partition`.
+    /// Keyed by label: `topic#incarnation/partition`.
     lanes: BTreeMap<String, Lane>,
-    /// By name: the life, and whether it is there.
+    /// Incarnation and presence of each topic, by name.
     topics: BTreeMap<String, (u32, Presence)>,
-    /// By group and label.
+    /// Committed offsets, keyed by group and label.
     positions: BTreeMap<(String, String), Position>,
     pub(crate) wrong: Wrong,
-    /// Why records were not delivered where that is no fault, and how often.
+    /// Counts of tolerated delivery failures, by reason.
     pub(crate) excuses: BTreeMap<String, u64>,
     pub(crate) sums: Sums,
 }
@@ -205,7 +202,7 @@ pub(crate) fn value(label: &str, id: Id) -> String {
     value
 }
 
-/// The name at the head of a value.
+/// Parses the partition label and record id at the start of a value.
 fn name(value: &[u8]) -> Option<(&str, Id)> {
     let end = value.iter().position(|byte| *byte == b'|')?;
     let mut words = std::str::from_utf8(&value[..end]).ok()?.split(' ');
@@ -214,7 +211,7 @@ fn name(value: &[u8]) -> Option<(&str, Id)> {
 }
 
 impl Ledger {
-    /// The label of a partition of a topic as it is now.
+    /// Returns the label of a partition in the topic's current incarnation.
     pub(crate) fn label(&self, topic: &str, partition: u32) -> String {
         format!("{topic}#{}/{partition}", self.topics.get(topic).map_or(0, |(life, _)| *life))
     }
@@ -226,7 +223,7 @@ impl Ledger {
         self.lanes.get_mut(label).expect("inserted if it was missing")
     }
 
-    /// A record is about to be handed to the client.
+    /// Registers a record before it is passed to the client.
     pub(crate) fn sending(&mut self, label: &str, producer: u32, promise: Promise) -> Id {
         self.sums.sent += 1;
         let sender = self.lane(label).senders.entry(producer).or_insert(Sender { promise, fates: Vec::new() });
@@ -234,7 +231,7 @@ impl Ledger {
         Id { producer, number: sender.fates.len() as u32 - 1 }
     }
 
-    /// The client has said what became of it.
+    /// Records the outcome of a send.
     pub(crate) fn decided(&mut self, label: &str, id: Id, fate: Fate) {
         let acked = matches!(fate, Fate::Acked(_));
         self.sums.acked += u64::from(acked);
@@ -249,30 +246,30 @@ impl Ledger {
         }
     }
 
-    /// A record was not delivered, and may not have been.
+    /// Counts a tolerated delivery failure.
     pub(crate) fn excuse(&mut self, why: String) {
         let known = self.excuses.len() < LISTED_MAX || self.excuses.contains_key(&why);
         *self.excuses.entry(if known { why } else { "other reasons".into() }).or_default() += 1;
     }
 
-    /// A topic is about to be made. Its life begins with that.
+    /// Records that a topic is about to be created, which starts a new incarnation.
     pub(crate) fn creating(&mut self, topic: &str) {
         let life = self.topics.get(topic).map_or(0, |(life, _)| life + 1);
         self.topics.insert(topic.to_owned(), (life, Presence::Unknown));
     }
 
-    /// It was made.
+    /// Records that a topic was created.
     pub(crate) fn created(&mut self, topic: &str) {
         self.sums.topics_created += 1;
         self.set(topic, Presence::There);
     }
 
-    /// It is about to be deleted.
+    /// Records that a topic is about to be deleted.
     pub(crate) fn deleting(&mut self, topic: &str) {
         self.set(topic, Presence::Unknown);
     }
 
-    /// It was deleted, with all its records.
+    /// Records that a topic was deleted, and forgets its records.
     pub(crate) fn deleted(&mut self, topic: &str) {
         self.sums.topics_deleted += 1;
         self.set(topic, Presence::Gone);
@@ -286,31 +283,31 @@ impl Ledger {
         }
     }
 
-    /// Whether a topic is there.
+    /// Returns whether a topic exists.
     pub(crate) fn presence(&self, topic: &str) -> Presence {
         self.topics.get(topic).map_or(Presence::Gone, |(_, presence)| *presence)
     }
 
-    /// Records below `before` are about to be deleted.
+    /// Records a request to delete the records below `before`.
     pub(crate) fn trimming(&mut self, label: &str, before: u64) {
         let trimmed = &mut self.lane(label).trimmed;
         trimmed.1 = trimmed.1.max(before);
     }
 
-    /// They were; the log starts at `start` now.
+    /// Records an acknowledged trim with the new log start offset.
     pub(crate) fn trimmed(&mut self, label: &str, start: u64) {
         self.sums.trims += 1;
         let trimmed = &mut self.lane(label).trimmed;
         trimmed.0 = trimmed.0.max(start);
     }
 
-    /// A position is about to be committed.
+    /// Records that an offset is about to be committed.
     pub(crate) fn committing(&mut self, group: &str, label: &str, offset: u64) {
         let position = self.positions.entry((group.to_owned(), label.to_owned())).or_default();
         position.attempted = position.attempted.max(offset);
     }
 
-    /// It was.
+    /// Records an acknowledged offset commit.
     pub(crate) fn committed(&mut self, group: &str, label: &str, offset: u64, took: Duration) {
         self.sums.commits += 1;
         let position = self.positions.entry((group.to_owned(), label.to_owned())).or_default();
@@ -320,20 +317,20 @@ impl Ledger {
         position.acked = Some(position.acked.map_or(offset, |acked| acked.max(offset)));
     }
 
-    /// What was committed for a group, by label.
+    /// Returns a group's acknowledged committed offsets, by label.
     pub(crate) fn acked(&self, group: &str) -> BTreeMap<String, u64> {
         let of_group = self.positions.iter().filter(|((name, _), _)| name == group);
         of_group.filter_map(|((_, label), position)| Some((label.clone(), position.acked?))).collect()
     }
 
-    /// A member of a group stands at `offset` in a partition that was given to it after `committed` was.
+    /// Checks that a member's position is not below the offset committed before the partition was assigned to it.
     pub(crate) fn stands(&mut self, group: &str, label: &str, offset: u64, committed: u64) {
         self.wrong.unless(offset >= committed, || {
             format!("group {group}, {label}: its member stands at {offset}, and {committed} was committed before")
         });
     }
 
-    /// A position was asked for after `committed` was, and this is what came.
+    /// Checks that a fetched offset is not below the offset committed before the fetch.
     pub(crate) fn told(&mut self, group: &str, label: &str, told: Option<u64>, committed: u64) {
         if told.is_none_or(|told| told < committed) {
             let history = self.positions.get(&(group.to_owned(), label.to_owned())).map(|p| p.history(told)).unwrap_or_default();
@@ -342,17 +339,17 @@ impl Ledger {
         }
     }
 
-    /// A reader got `offset` next.
+    /// Checks that a reader received the expected next offset.
     pub(crate) fn reads_on(&mut self, label: &str, due: u64, offset: u64) {
         self.wrong.unless(offset == due, || format!("{label}: a reader got offset {offset}, where {due} was due"));
     }
 
-    /// The end of a partition that readers know of.
+    /// Returns the highest end offset of a partition that readers have observed.
     pub(crate) fn end(&self, label: &str) -> u64 {
         self.lanes.get(label).map_or(0, |lane| lane.end)
     }
 
-    /// Takes in what a reader saw, and checks it against what was sent and what was seen before. Who it is, if it is right so far.
+    /// Records a read and checks it against what was sent and read before. Returns the record's id if it is valid.
     pub(crate) fn seen(&mut self, label: &str, read: &Read<'_>) -> Option<Id> {
         self.sums.read += 1;
         match self.check(label, read) {
@@ -391,7 +388,7 @@ impl Ledger {
         }
     }
 
-    /// Checks all of a partition: its records in the order they were read, from its start to its end as the server tells them.
+    /// Checks a complete read of a partition, in read order, given the start and end offsets that the server reported.
     pub(crate) fn check_lane(&mut self, label: &str, bounds: (u64, u64), reads: &[(u64, Id)]) {
         let (start, end) = bounds;
         let mut wrong = std::mem::take(&mut self.wrong);
@@ -428,7 +425,7 @@ impl Ledger {
         }
     }
 
-    /// Checks the positions of a group, as (label, offset).
+    /// Checks the committed offsets of a group, keyed by label.
     pub(crate) fn check_positions(&mut self, group: &str, found: &BTreeMap<String, u64>) {
         for ((_, label), position) in self.positions.iter().filter(|((name, _), _)| name == group) {
             let what = match (position.acked, found.get(label)) {
@@ -443,14 +440,14 @@ impl Ledger {
         }
     }
 
-    /// The groups that committed something.
+    /// Returns the groups that attempted an offset commit.
     pub(crate) fn groups(&self) -> Vec<String> {
         let mut groups: Vec<String> = self.positions.keys().map(|(group, _)| group.clone()).collect();
         groups.dedup();
         groups
     }
 
-    /// The topics that are there.
+    /// Returns the topics that are known to exist.
     pub(crate) fn topics(&self) -> Vec<String> {
         self.topics.iter().filter(|(_, (_, presence))| *presence == Presence::There).map(|(name, _)| name.clone()).collect()
     }

@@ -3,7 +3,7 @@ use super::*;
 const PROMISE: Promise = Promise { durable: true, once: true };
 const T: &str = "t#0/0";
 
-/// A server of one partition that may lie.
+/// A mock server with one partition, whose log the tests corrupt.
 #[derive(Default)]
 struct Mock {
     ledger: Ledger,
@@ -29,7 +29,7 @@ impl Mock {
         id
     }
 
-    /// Reads all, as a reader under load does.
+    /// Reads the whole log like a consumer.
     fn read(&mut self, from: u64) -> Vec<(u64, Id)> {
         let mut reads = Vec::new();
         for (n, id) in self.log.iter().enumerate() {
@@ -40,7 +40,7 @@ impl Mock {
         reads
     }
 
-    /// What the check after a crash finds.
+    /// Runs the post-crash check and returns the violations.
     fn audit(mut self) -> Vec<String> {
         let reads = self.read(0);
         self.ledger.check_lane(T, (0, self.log.len() as u64), &reads);
@@ -54,9 +54,9 @@ fn finds(wrong: &[String], what: &str) {
 }
 
 #[test]
-fn a_log_without_fault_passes() {
+fn correct_log_passes() {
     assert_eq!(Mock::new(20).audit(), [""; 0]);
-    // What was sent and not acknowledged may be there, or not.
+    // Unacknowledged records may or may not be in the log.
     let mut mock = Mock::new(4);
     let id = mock.ledger.sending(T, 0, PROMISE);
     mock.ledger.sending(T, 1, PROMISE);
@@ -90,7 +90,7 @@ fn a_duplicate_and_a_swap_are_found() {
 }
 
 #[test]
-fn what_was_never_sent_or_refused_is_found() {
+fn unsent_and_rejected_records_are_found() {
     let mut mock = Mock::new(2);
     mock.log.push(Id { producer: 0, number: 1 });
     finds(&mock.audit(), "record 1 of producer 0 was never sent");
@@ -132,7 +132,7 @@ impl Read<'_> {
 #[test]
 fn an_offset_that_changes_under_a_reader_is_found() {
     let mut mock = Mock::default();
-    // Nothing was acknowledged: only readers hold the server to it.
+    // Nothing was acknowledged, so only earlier reads constrain the log.
     let ids = [0, 1].map(|producer| mock.ledger.sending(T, producer, PROMISE));
     mock.log = ids.to_vec();
     mock.read(0);
@@ -146,7 +146,7 @@ fn an_offset_that_changes_under_a_reader_is_found() {
 }
 
 #[test]
-fn what_is_trimmed_is_gone_and_nothing_else() {
+fn log_start_offset_must_match_trims() {
     for (start, wrong) in [(3, "t#0/0 starts at 3; it was trimmed to 4, or up to 6"), (4, ""), (6, ""), (7, "starts at 7")] {
         let mut mock = Mock::new(10);
         mock.ledger.trimming(T, 4);
@@ -167,7 +167,7 @@ fn what_is_trimmed_is_gone_and_nothing_else() {
 }
 
 #[test]
-fn weaker_promises_ask_for_less() {
+fn weaker_guarantees_relax_the_checks() {
     let audit = |promise, log: &[u32]| {
         let mut mock = Mock::default();
         for n in 0..3 {
@@ -183,7 +183,7 @@ fn weaker_promises_ask_for_less() {
 }
 
 #[test]
-fn lost_positions_and_topics_are_found() {
+fn lost_committed_offsets_and_topics_are_found() {
     let mut ledger = Ledger::default();
     ledger.committing("g", T, 5);
     ledger.committed("g", T, 5, Duration::from_secs(3));

@@ -1,17 +1,15 @@
-//! What was read against what was sent: pure, and the heart of the demonstration.
+//! The pure checker of the demo: compares the records read with the records sent.
 //!
-//! Each record carries its place in the input as a header. That names it where something is wrong; whether it is right is decided by
-//! its bytes. Of each partition it is known which records went there, in which order, and at which offset each was
-//! acknowledged; so exactly one content is right.
+//! Each record carries its input index in a header. The index identifies the record; correctness is decided by its bytes. The partition, order and acknowledged offset of every record are known, so exactly one log content is correct.
 
 use super::NUMBER;
 use crate::flights::Flight;
 use std::collections::HashMap;
 
-/// Differences that are listed; the others are counted.
+/// Maximum number of differences listed; the rest are only counted.
 const LISTED_MAX: usize = 20;
 
-/// What became of one record of the input.
+/// The partition and offset at which an input record was acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ack {
     pub(super) partition: u32,
@@ -26,11 +24,11 @@ pub(super) struct Seen<'a> {
     pub(super) time_ms: i64,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
-    /// The header with its place in the input.
+    /// The header with the record's input index.
     pub(super) number: Option<&'a [u8]>,
 }
 
-/// What is wrong, in sentences; few of many.
+/// The number of differences found and descriptions of the first few.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
     pub(super) listed: Vec<String>,
@@ -52,15 +50,15 @@ impl Differences {
     }
 }
 
-/// What was sent, and where it was acknowledged.
+/// The records sent and their acks.
 pub(super) struct Sent<'a> {
     pub(super) flights: &'a [Flight],
-    /// By place in the input.
+    /// Acks by input index.
     pub(super) acks: &'a [Ack],
     pub(super) partitions: u32,
 }
 
-/// Where a partition is.
+/// The checker's progress in one partition.
 #[derive(Clone, Default)]
 struct Place {
     next_offset: Option<u64>,
@@ -68,7 +66,7 @@ struct Place {
 }
 
 impl Sent<'_> {
-    /// The records of each partition that a replay from `first` must give, as places in the input: those whose ack `is_in` it.
+    /// Returns, per partition, the input indexes of the records that satisfy `is_in`.
     fn wanted(&self, is_in: impl Fn(usize, Ack) -> bool) -> Vec<Vec<usize>> {
         let mut wanted = vec![Vec::new(); self.partitions as usize];
         for (n, ack) in self.acks.iter().enumerate().filter(|(n, ack)| is_in(*n, **ack)) {
@@ -77,7 +75,7 @@ impl Sent<'_> {
         wanted
     }
 
-    /// The first offset of each partition whose record is of this time or later; the end of the log where there is none.
+    /// Returns each partition's first offset with a timestamp of at least `time_ms`, or `u64::MAX` if there is none.
     pub(super) fn offsets_of(&self, time_ms: i64) -> Vec<u64> {
         let mut firsts = vec![u64::MAX; self.partitions as usize];
         for (flight, ack) in self.flights.iter().zip(self.acks) {
@@ -89,7 +87,7 @@ impl Sent<'_> {
         firsts
     }
 
-    /// Compares what a replay from `from` (an offset for each partition) to the end has read.
+    /// Checks the records of a replay from `from` (one offset per partition) to the end.
     pub(super) fn check<'r>(&self, from: &[u64], seen: impl IntoIterator<Item = Seen<'r>>) -> Differences {
         let mut wrong = Differences::default();
         let mut places = vec![Place::default(); self.partitions as usize];
@@ -132,7 +130,7 @@ impl Sent<'_> {
         wrong
     }
 
-    /// Its place in the input, if it names one.
+    /// Returns the record's input index, if its header holds a valid one.
     fn name(&self, record: &Seen<'_>) -> Option<usize> {
         let number = u64::from_be_bytes(record.number?.try_into().ok()?);
         usize::try_from(number).ok().filter(|n| *n < self.flights.len())
@@ -154,7 +152,7 @@ impl Sent<'_> {
     }
 }
 
-/// The header that names a record.
+/// Returns the header with the record's input index.
 pub(super) fn number_of(record: &millpond_client::ConsumerRecord) -> Option<bytes::Bytes> {
     record.headers().find(|header| header.key == NUMBER).and_then(|header| header.value)
 }

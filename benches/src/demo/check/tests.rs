@@ -30,7 +30,7 @@ impl Case {
         Self { flights, acks }
     }
 
-    /// What a log without fault holds.
+    /// Returns the contents of a correct log.
     fn log(&self) -> Vec<Copy> {
         let copy = |(n, (flight, ack)): (usize, (&Flight, &Ack))| Copy {
             partition: ack.partition,
@@ -63,7 +63,7 @@ impl Case {
 }
 
 #[test]
-fn a_log_without_fault_passes_from_anywhere() {
+fn correct_log_passes_from_any_offset() {
     let case = Case::new();
     assert_eq!(case.check_from(&[0, 0], &case.log()).count, 0);
     let sent = Sent { flights: &case.flights, acks: &case.acks, partitions: 2 };
@@ -71,7 +71,7 @@ fn a_log_without_fault_passes_from_anywhere() {
     assert_eq!(from, [2, 1]);
     let late: Vec<Copy> = case.log().into_iter().filter(|copy| copy.time_ms >= 25).collect();
     assert_eq!(case.check_from(&from, &late).count, 0);
-    // From one too early, and one too late.
+    // Start one record too early, then one too late.
     let wrong = case.check_from(&from, &case.log()[2..]);
     assert!(wrong.listed[0].contains("offset 2 was due"), "{:?}", wrong.listed);
     assert_ne!(case.check_from(&from, &late[1..]).count, 0);
@@ -86,7 +86,7 @@ fn a_lost_record_is_found_at_either_end_and_between() {
         log.remove(n);
         case.finds(&log, &format!("record {n} is lost"));
     }
-    // Even if the others close the gap.
+    // The loss is detected even if later records close the offset gap.
     let mut log = case.log();
     log.remove(2);
     log[2].offset = 1;
@@ -104,7 +104,7 @@ fn a_duplicate_is_found() {
     again.offset = 4;
     log.push(again);
     case.finds(&log, "0@4: record 5 for the second time");
-    // Of an offset that was there before.
+    // A duplicate that repeats an earlier offset.
     let mut log = case.log();
     log.insert(1, log[0].clone());
     case.finds(&log, "0@0: offset 1 was due");
@@ -135,7 +135,7 @@ fn wrong_bytes_are_found() {
 }
 
 #[test]
-fn what_was_not_sent_is_found() {
+fn unsent_record_is_found() {
     let case = Case::new();
     for number in [vec![], vec![1, 2, 3], 6_u64.to_be_bytes().to_vec()] {
         let mut log = case.log();

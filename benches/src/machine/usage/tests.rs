@@ -14,7 +14,7 @@ fn our_own_process_uses_cpu_and_memory() {
     let before = Process::look(std::process::id()).expect("we exist");
     let cpus = crate::sys::cpus_allowed().expect("there are some");
     let busy = busy_s(&cpus).expect("the kernel tells");
-    // However busy the machine is, this ends once the process has had its share.
+    // Spin until enough CPU time is used, so that the test does not depend on machine load.
     let after = loop {
         for n in 0..1_000_000 {
             std::hint::black_box(n);

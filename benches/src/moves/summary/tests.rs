@@ -8,7 +8,7 @@ fn row(wanted: Wanted, p99_ms: u64, pause_ms: u64, failed: u64) -> Row {
 }
 
 #[test]
-fn rows_are_held_against_the_quiet_one_and_their_bounds() {
+fn rows_are_evaluated_against_baseline_and_targets() {
     let mut summary = Summary {
         partitions: 1,
         rate: 1,
@@ -31,7 +31,7 @@ fn rows_are_held_against_the_quiet_one_and_their_bounds() {
         summary.add(row);
         assert_eq!(summary.rows.last().map(|row| row.is_met), Some(is_met), "{:?}", summary.rows.last());
     }
-    // What misses its bound is said; what fails ends with an error.
+    // A missed target is only reported; a failed request is an error.
     assert!(summary.text().contains("missed") && summary.verdict().is_ok());
     summary.add(row(Wanted::Nothing, 10, 5, 2));
     assert!(!summary.rows[5].is_met && summary.verdict().is_err() && summary.wrong() == 2);

@@ -6,7 +6,7 @@ fn row(unit: Unit, ours: &[f64], theirs: &[f64], wanted: Option<f64>) -> Row {
 }
 
 #[test]
-fn a_ratio_is_above_one_where_we_are_ahead_whichever_way_is_better() {
+fn ratio_above_one_means_better_for_every_unit() {
     let ratio = |unit| row(unit, &[10.0], &[2.0], None).ratio(1).map(|ratio| ratio.median);
     assert_eq!(ratio(Unit::BytesPerS), Some(5.0));
     assert_eq!(ratio(Unit::RecordsPerS), Some(5.0));
@@ -15,7 +15,7 @@ fn a_ratio_is_above_one_where_we_are_ahead_whichever_way_is_better() {
 }
 
 #[test]
-fn ratios_are_those_of_rounds_and_their_median_is_judged() {
+fn verdict_uses_the_median_of_per_round_ratios() {
     let row = row(Unit::BytesPerS, &[10.0, 40.0, 90.0], &[2.0, 2.0, 90.0], Some(5.0));
     let ratio = row.ratio(1).expect("there are turns");
     assert_eq!((ratio.median, ratio.low, ratio.high), (5.0, 1.0, 20.0));
@@ -24,7 +24,7 @@ fn ratios_are_those_of_rounds_and_their_median_is_judged() {
 }
 
 #[test]
-fn a_bound_is_met_when_it_is_reached_but_ahead_is_more_than_as_good() {
+fn reaching_a_target_meets_it_but_a_tie_does_not() {
     assert_eq!(row(Unit::Ns, &[1.0], &[10.0], Some(10.0)).is_met(1), Some(true));
     assert_eq!(row(Unit::Ns, &[1.0], &[9.9], Some(10.0)).is_met(1), Some(false));
     assert_eq!(row(Unit::Ns, &[1.0], &[1.0], Some(1.0)).verdict(1), "> 1.00: missed");
@@ -34,7 +34,7 @@ fn a_bound_is_met_when_it_is_reached_but_ahead_is_more_than_as_good() {
 }
 
 #[test]
-fn the_table_has_each_rival_beside_us_and_counts_what_is_met() {
+fn table_lists_all_systems_and_counts_targets_met() {
     let side = |name: &str| Side { name: name.into(), on: Vec::new() };
     let rows = vec![row(Unit::Bytes, &[1024.0, 2048.0], &[8192.0, 8192.0], Some(4.0)), row(Unit::S, &[2.0], &[1.0], Some(1.0))];
     let compared = Compared { on: Vec::new(), systems: vec![side("ours"), side("theirs")], rows, remarks: Vec::new() };

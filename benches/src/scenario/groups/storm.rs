@@ -1,4 +1,4 @@
-//! A node is killed, and started again, where thousands of groups rest: how long until all have a leader, and until leads stay where they are.
+//! Election storms: kills and restarts a node with thousands of quiescent groups, and measures the time until all have a leader and until leadership is stable.
 
 use super::{WHOLE_TIMEOUT, summary::Storm};
 use crate::{args::GroupsArgs, cluster::Cluster, machine::usage::Process, system::native::conn::Conn};
@@ -9,14 +9,14 @@ use millpond_wire::messages::{DescribeCluster, DescribeClusterReply, Kind};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// The topic whose partitions rest.
+/// Name prefix of the idle topics.
 const TOPIC: &str = "groups";
-/// Partitions of one change of the catalog.
+/// Partitions created per catalog change.
 const MADE_AT_ONCE: usize = 1_000;
-/// How often one looks who leads.
+/// Interval between leadership polls.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Runs it so often.
+/// Creates the topics and measures `args.turns` kills and restarts.
 pub(super) async fn storms(args: &GroupsArgs, cluster: &mut Cluster, progress: &ProgressBar) -> Result<Vec<Storm>> {
     let admin = Client::connect(&cluster.addresses().join(",")).await?.admin();
     let names: Vec<(String, usize)> = (0..args.groups.div_ceil(MADE_AT_ONCE))
@@ -66,20 +66,20 @@ async fn storm(args: &GroupsArgs, cluster: &mut Cluster, topics: &[String], vict
     })
 }
 
-/// From the call.
+/// Leadership recovery times, measured from the call to `watch`.
 struct Seen {
-    /// Until all groups had a leader that answers for them.
+    /// Time until every group had a responding leader.
     led: Duration,
-    /// Until who leads changed for the last time.
+    /// Time until the last leadership change.
     settled: Duration,
 }
 
-/// Looks who leads until that stays as it is; with `gone`, until that one leads nothing.
+/// Polls until leadership is stable and node `gone`, if given, leads no partition.
 async fn watch(cluster: &Cluster, topics: &[String], gone: Option<usize>, calm: Duration) -> Result<Seen> {
     let began = Instant::now();
     let (mut last, mut led, mut settled) = (Vec::new(), None, Duration::ZERO);
     loop {
-        // Of the moment at which it was asked, to be no better than it is.
+        // Read the clock after the response, so that the time is never underestimated.
         let now = leaders(cluster, topics).await.unwrap_or_default();
         let at = began.elapsed();
         if now != last {
@@ -108,7 +108,7 @@ async fn leaders(cluster: &Cluster, topics: &[String]) -> Result<Vec<usize>> {
     Ok(all)
 }
 
-/// Partitions of which no node that answers says that it leads them.
+/// Returns the number of partitions that no responding node claims to lead.
 async fn leaderless(cluster: &Cluster) -> Result<usize> {
     let serving = cluster.serving();
     let mut conn = Conn::open(serving.first().context("no node serves")?).await?;
@@ -116,7 +116,7 @@ async fn leaderless(cluster: &Cluster) -> Result<usize> {
     Ok(reply.leaderless.iter().map(|topic| topic.partitions.len()).sum())
 }
 
-/// CPU time of the nodes that serve.
+/// Returns the total CPU time of the running nodes.
 fn cpu_s(cluster: &Cluster) -> f64 {
     cluster.pids().into_iter().filter_map(|pid| Process::look(pid).ok()).map(|process| process.cpu.total_s()).sum()
 }

@@ -1,4 +1,4 @@
-//! What the test of many groups says at its end.
+//! Final report of `millpond bench groups`.
 
 use crate::{
     args::GroupsArgs,
@@ -9,12 +9,12 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use std::io::Write;
 
-/// What is promised: many partitions keep at least this share of the throughput of few...
+/// Target: the minimum throughput with many partitions, relative to few.
 const SHARE_MIN: f64 = 0.7;
-/// ...and after a node has started again leads stay where they are within so many seconds.
+/// Target: the maximum time from a node's restart to stable leadership, in seconds.
 const STORM_MAX_S: f64 = 5.0;
 
-/// What one turn of a load measured.
+/// Measurements of one load run.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Turn {
     pub(super) nodes: usize,
@@ -25,26 +25,26 @@ pub(super) struct Turn {
     pub(super) ack_p99_ns: u64,
 }
 
-/// What one kill and one start came to.
+/// Measurements of one kill and restart.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Storm {
-    /// Of each node, while nothing happens.
+    /// Mean CPU usage per node while idle.
     pub(super) idle_cpus: f64,
-    /// What the node led that was killed.
+    /// Number of partitions that the killed node led.
     pub(super) led: usize,
     pub(super) led_again_s: f64,
     pub(super) killed_settled_s: f64,
-    /// CPU time of those that are left, until leads had stayed for a while.
+    /// CPU time of the surviving nodes, including the stable period.
     pub(super) killed_cpu_s: f64,
-    /// From its start until it serves.
+    /// Time from the restart until the node was ready.
     pub(super) serves_s: f64,
     pub(super) back_led_s: f64,
     pub(super) back_settled_s: f64,
-    /// CPU time of all.
+    /// CPU time of all nodes after the restart.
     pub(super) back_cpu_s: f64,
 }
 
-/// Everything measured.
+/// Results of a run.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     few: usize,
@@ -59,7 +59,7 @@ impl Summary {
         Self { few: args.few, active: args.active, groups: args.groups, turns: Vec::new(), storms: Vec::new() }
     }
 
-    /// To standard output.
+    /// Prints the report to standard output.
     pub(super) fn print(&self, json: bool) -> Result<()> {
         let text = if json { self.json()? } else { self.text() };
         match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
@@ -80,7 +80,7 @@ impl Summary {
         Ok(value.to_string())
     }
 
-    /// For each number of nodes: the throughput of many partitions against that of few, the median of the turns.
+    /// Returns, per cluster size, the ratio of median throughput with many partitions to that with few.
     fn shares(&self) -> Vec<(usize, f64)> {
         let mut sides: Vec<usize> = self.turns.iter().map(|turn| turn.nodes).collect();
         sides.dedup();

@@ -32,7 +32,7 @@ fn what_is_written_is_read_back() {
 }
 
 #[test]
-fn what_the_kernel_refuses_is_an_error_and_the_ring_goes_on() {
+fn ring_stays_usable_after_a_failed_operation() {
     let dir = tempfile::tempdir_in(".").expect("a directory");
     let mut ring = Ring::new(file(dir.path()), 8, ALIGN).expect("a ring");
     assert!(ring.write(1, 0, 2 * ALIGN, 0).is_err(), "beyond the memory");
@@ -43,7 +43,7 @@ fn what_the_kernel_refuses_is_an_error_and_the_ring_goes_on() {
 }
 
 #[test]
-fn a_ring_that_goes_with_work_under_way_waits_for_it() {
+fn drop_waits_for_operations_in_flight() {
     let dir = tempfile::tempdir_in(".").expect("a directory");
     let mut ring = Ring::new(file(dir.path()), 64, 64 * ALIGN).expect("a ring");
     for i in 0..64 {

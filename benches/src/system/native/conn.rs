@@ -1,6 +1,6 @@
-//! One connection: frames out, frames in.
+//! A framed connection for the native protocol.
 //!
-//! What is to be sent goes to the socket at once, without a copy where it is large; only what the socket does not take waits here.
+//! Large payloads are written to the socket directly, without a copy. Small frames and bytes that the socket does not accept are buffered until the next receive.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BytesMut};
@@ -12,16 +12,16 @@ use millpond_wire::{
 use std::{io, time::Duration};
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
-/// The largest frame taken, in bytes.
+/// Maximum accepted frame size in bytes.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// From so many bytes on, a batch is sent from where it lies.
+/// Minimum payload size that is sent without copying.
 const DIRECT_BYTES_MIN: usize = 8 * 1024;
-/// Bytes read at a time, at most, unless [`Conn::expect`] says more.
+/// Bytes per read, unless raised with `Conn::set_read_bytes`.
 const READ_BYTES: usize = 64 * 1024;
-/// A server that is there answers a connection and its greeting within this time.
+/// Timeout for connecting and the handshake.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// A native protocol connection that sends and receives raw frames.
 #[derive(Debug)]
 pub struct Conn {
     stream: TcpStream,
@@ -32,16 +32,16 @@ pub struct Conn {
     software: String,
 }
 
-/// What a failure says.
+/// Formats a failure's message and advice.
 pub(crate) fn describe(failure: &Failure) -> String {
     if failure.advice.is_empty() { failure.message.clone() } else { format!("{}; {}", failure.message, failure.advice) }
 }
 
 impl Conn {
-    /// Connects and says hello.
+    /// Connects and performs the handshake.
     ///
     /// # Errors
-    /// If nobody is there, or does not want us.
+    /// If the connection fails or times out, or the server rejects the handshake.
     pub async fn open(address: &str) -> Result<Self> {
         let doing = || format!("connecting to {address}");
         tokio::time::timeout(OPEN_TIMEOUT, Self::greet(address)).await.with_context(doing)?.with_context(doing)
@@ -71,12 +71,12 @@ impl Conn {
         &self.software
     }
 
-    /// Reads up to so many bytes at a time from now on.
+    /// Sets the number of bytes per read.
     pub fn expect(&mut self, bytes: usize) {
         self.read_bytes = bytes.clamp(READ_BYTES, 1 << 20);
     }
 
-    /// Puts a frame on its way: its head and message, and its payload.
+    /// Sends or buffers a frame, given as its encoded header and message, and its payload.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -105,15 +105,15 @@ impl Conn {
         Ok(())
     }
 
-    /// Takes a frame that is here already.
+    /// Returns the next frame if it is already buffered.
     ///
     /// # Errors
-    /// If what came is no frame.
+    /// If the received bytes are not a valid frame.
     pub fn take(&mut self) -> Result<Option<Frame>> {
         Ok(Decoder { frame_bytes_max: FRAME_BYTES_MAX }.decode(&mut self.inbox)?)
     }
 
-    /// Sends what waits and receives something. Dropping the future loses nothing.
+    /// Writes buffered output and waits until some bytes arrive. Cancel safe.
     ///
     /// # Errors
     /// If the connection is broken or was closed.
@@ -150,10 +150,10 @@ impl Conn {
         }
     }
 
-    /// One request and its reply, with nothing else under way.
+    /// Sends a request and waits for its reply. No other request may be in flight.
     ///
     /// # Errors
-    /// If the server refuses it.
+    /// If the connection fails or the server rejects the request.
     pub async fn ask<A, B>(&mut self, kind: Kind, message: &A) -> Result<B>
     where
         A: prost::Message,
@@ -176,7 +176,7 @@ impl Conn {
     }
 }
 
-/// The message of a reply, unless it is a failure.
+/// Decodes a reply, or returns the failure that it carries as an error.
 pub(crate) fn answer<M: prost::Message + Default>(frame: &Frame) -> Result<M> {
     if frame.flags.is_failure() {
         let failure: Failure = frame.message()?;

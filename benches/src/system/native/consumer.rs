@@ -1,5 +1,6 @@
-//! A connection that reads. Two fetches are under way at a time where it reads in bulk, each of another partition, so that the
-//! server reads for one while the other is on its way; following is one fetch of all partitions that waits at the server.
+//! The consumer connection of the native protocol.
+//!
+//! Bulk reads keep two fetches of different partitions in flight, so that the server reads one while the other is transferred. Tailing uses a single long-polling fetch of all partitions.
 
 use super::{
     Place,
@@ -18,11 +19,11 @@ use millpond_wire::{
 };
 use std::{collections::VecDeque, time::Instant};
 
-/// Fetches under way in bulk.
+/// Fetches in flight during bulk reads.
 const DEPTH: usize = 2;
-/// How long a fetch of a follower waits for records, in ms.
+/// Long-poll time of a fetch in milliseconds.
 const WAIT_MS: u32 = 1_000;
-/// Empty answers in bulk, one after the other, before we say that something is wrong.
+/// Number of consecutive empty responses at which a bulk read fails.
 const EMPTY_MAX: u32 = 1_000;
 
 #[derive(Debug)]
@@ -33,7 +34,7 @@ struct Part {
     end: u64,
 }
 
-/// See the module.
+/// A consumer that sends raw fetch frames over one connection.
 #[derive(Debug)]
 pub struct NativeConsumer {
     conn: Conn,
@@ -42,9 +43,9 @@ pub struct NativeConsumer {
     fetch_bytes: u32,
     verify: bool,
     stamp_at: Option<usize>,
-    /// Parts without a fetch under way that have something to read.
+    /// Partitions that have unread data and no fetch in flight.
     idle: VecDeque<usize>,
-    /// Fetches under way, oldest first: when sent, and which part (all of them where it follows).
+    /// Fetches in flight, oldest first: the send time and the partition (`None` for all, when tailing).
     under_way: VecDeque<(Instant, Option<usize>)>,
     empty: u32,
 }

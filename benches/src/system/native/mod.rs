@@ -1,8 +1,10 @@
-//! Millpond's own protocol, over bare frames: the adapter shares the messages with the client crate and nothing else, so that
-//! it measures the server and not a client.
+//! The adapter for Millpond's native protocol, using raw frames.
 //!
-//! Connections go straight to the cores that own the partitions. In reading order: [`conn`] one connection ·
-//! [`producer`] · [`consumer`].
+//! It shares only the message types with the client crate, so that it measures the server and not a client. Connections go directly to the cores that own the partitions.
+//!
+//! - [`conn`]: a framed connection
+//! - [`producer`]: producer connections
+//! - [`consumer`]: consumer connections
 
 pub mod conn;
 pub mod consumer;
@@ -25,9 +27,9 @@ const START: i64 = -2;
 /// A running Millpond.
 #[derive(Clone, Debug)]
 pub struct Native {
-    /// Where it listens, `host:port`; the first that answers is used.
+    /// Server addresses as `host:port`; the first that responds is used.
     pub servers: Vec<String>,
-    /// Settings of the topics that are made.
+    /// Settings of created topics.
     pub settings: Vec<(String, String)>,
 }
 
@@ -46,10 +48,10 @@ impl Native {
         Self { servers: servers.to_vec(), settings: Vec::new() }
     }
 
-    /// A connection to any core.
+    /// Connects to the first server that responds.
     ///
     /// # Errors
-    /// If none answers.
+    /// If no server responds.
     pub async fn any(&self) -> Result<Conn> {
         let mut last = None;
         for server in &self.servers {
@@ -61,7 +63,7 @@ impl Native {
         Err(last.unwrap_or_else(|| anyhow::anyhow!("no server is named")))
     }
 
-    /// All partitions of these topics, in order.
+    /// Returns the locations of all partitions of `topics`, in order.
     async fn places(&self, topics: &[Topic]) -> Result<Vec<Place>> {
         let mut conn = self.any().await?;
         let asked = Metadata { topics: topics.iter().map(|t| t.name.clone()).collect(), internal: false, rack: String::new() };
@@ -84,12 +86,12 @@ impl Native {
         Ok(out)
     }
 
-    /// The partitions of one connection, all of the same core.
+    /// Returns the core address and the partitions assigned to one connection.
     async fn seat(&self, topics: &[Topic], seat: Seat, shared: bool) -> Result<(String, Vec<Place>)> {
         Ok(share_out(self.places(topics).await?, seat, shared))
     }
 
-    /// Start and end offset of each.
+    /// Returns the start and end offset of each partition.
     async fn bounds(&self, places: &[Place]) -> Result<Vec<(u64, u64)>> {
         let mut conn = self.any().await?;
         let mut sides = Vec::new();
@@ -109,8 +111,9 @@ impl Native {
     }
 }
 
-/// Shares partitions out to connections: connections go round the cores, and those of one core either all use all of its
-/// partitions (`shared`) or divide them.
+/// Assigns a core and partitions to a connection.
+///
+/// Connections are spread round-robin over the cores. Those of one core each use all of its partitions if `shared`, and otherwise divide them.
 fn share_out(places: Vec<Place>, seat: Seat, shared: bool) -> (String, Vec<Place>) {
     let mut by_owner: BTreeMap<String, Vec<Place>> = BTreeMap::new();
     places.into_iter().for_each(|place| by_owner.entry(place.owner.clone()).or_default().push(place));
@@ -119,7 +122,7 @@ fn share_out(places: Vec<Place>, seat: Seat, shared: bool) -> (String, Vec<Place
         by_owner.into_iter().nth(seat.number % owners).expect("the number is below their count, and there is at least one");
     let (rank, of) = (seat.number / owners, (seat.of - seat.number % owners).div_ceil(owners));
     if shared {
-        // Each begins elsewhere, so that not all send to the same partition at a time.
+        // Stagger the starting points, so that connections do not all write to the same partition at once.
         let begin = rank * places.len() / of % places.len();
         places.rotate_left(begin);
     } else {

@@ -1,4 +1,4 @@
-//! A connection that produces: batches built in advance, stamped anew for each send.
+//! The producer connection of the native protocol. Batches are prebuilt and restamped for each send.
 
 use super::{
     Place,
@@ -18,14 +18,14 @@ use millpond_wire::{
 };
 use std::time::{Duration, Instant, SystemTime};
 
-/// Where a batch's header has what is stamped here; see `millpond_batch`.
+/// Offsets of the batch header fields that are patched for each send; see `millpond_batch`.
 const BASE_TIMESTAMP_AT: usize = 27;
 const MAX_TIMESTAMP_AT: usize = 35;
 const PRODUCER_AT: usize = 43;
-/// Where a frame has its correlation.
+/// Offset of the correlation id in a frame.
 const CORRELATION_AT: usize = 8;
 
-/// Frame heads per batch length are kept for each partition; lengths differ only where batches are compressed.
+/// Per-partition state. The frame head is cached until the batch length changes, which happens only with compression.
 #[derive(Debug)]
 struct Lane {
     place: Place,
@@ -35,7 +35,7 @@ struct Lane {
     sequence: u32,
 }
 
-/// See the module.
+/// A producer that sends raw produce frames over one connection.
 #[derive(Debug)]
 pub struct NativeProducer {
     conn: Conn,
@@ -47,14 +47,14 @@ pub struct NativeProducer {
     records: u32,
     bytes: u64,
     stamp: Option<(Instant, usize)>,
-    /// The same moment on both clocks.
+    /// One instant on both the monotonic clock and the wall clock (in milliseconds).
     clock: (Instant, i64),
 }
 
-/// Where in a batch its stamp lies: the first value's beginning.
+/// Returns the byte offset of the send timestamp in a batch: the start of the first value.
 pub(crate) fn stamp_at(shape: &Shape) -> Result<usize> {
     ensure!(shape.takes_stamps(), "times from end to end need values of {STAMP_BYTES} bytes at least, and no compression by the producer");
-    // The value differs in every byte from its neighbour, so where the batches of two values first differ is its beginning.
+    // Build two batches whose first values differ in every byte. The first difference after the header is the start of that value.
     let build = |byte: u8| {
         let mut records = shape.batch(0);
         records[0].value.fill(byte);
@@ -132,7 +132,7 @@ impl Producer for NativeProducer {
             batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.to_be_bytes());
             batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&(epoch as u16).to_be_bytes());
             batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&lane.sequence.to_be_bytes());
-            // Sequences go round after 2^31 - 1, as Kafka's do.
+            // Sequence numbers wrap after 2^31 - 1, as in Kafka.
             lane.sequence = (lane.sequence + self.records) & 0x7FFF_FFFF;
         }
         if let Some((since, at)) = self.stamp {

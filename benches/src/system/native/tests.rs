@@ -12,7 +12,7 @@ fn place(partition: u32, owner: &str) -> Place {
 }
 
 #[test]
-fn connections_go_round_the_cores_and_share_their_partitions() {
+fn connections_are_spread_over_cores_and_their_partitions() {
     let places: Vec<Place> = (0..6).map(|n| place(n, if n % 3 == 0 { "b" } else { "a" })).collect();
     let seat = |number, shared| {
         let (owner, places) = share_out(places.clone(), Seat { number, of: 4 }, shared);
@@ -44,7 +44,7 @@ fn spec(topic: &Topic, shape: Shape) -> ProducerSpec {
 }
 
 #[test]
-fn what_is_produced_is_read_back_with_its_stamps() {
+fn produced_batches_are_read_back_with_timestamps() {
     let mock = Mock::start();
     let system = Native::new(std::slice::from_ref(&mock.address));
     let topic = Topic { name: "t".into(), partitions: 2 };
@@ -93,7 +93,7 @@ fn what_is_produced_is_read_back_with_its_stamps() {
 }
 
 #[test]
-fn what_the_server_refuses_is_an_error_that_says_why() {
+fn errors_include_their_cause() {
     let mock = Mock::start();
     let system = Native::new(std::slice::from_ref(&mock.address));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -106,7 +106,7 @@ fn what_the_server_refuses_is_an_error_that_says_why() {
 }
 
 #[test]
-fn compressed_batches_take_no_stamps() {
+fn compressed_or_short_values_cannot_be_stamped() {
     let shape = Shape { compression: crate::args::Codec::Zstd, ..Shape::single(100) };
     assert!(producer::stamp_at(&shape).is_err());
     assert!(producer::stamp_at(&Shape::single(4)).is_err());

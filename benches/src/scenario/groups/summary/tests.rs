@@ -5,7 +5,7 @@ fn turn(nodes: usize, partitions: usize, bytes_per_s: f64) -> Turn {
 }
 
 #[test]
-fn many_are_held_against_few_by_their_medians() {
+fn throughput_ratio_uses_medians() {
     let turns =
         [(1, 10, 100.0), (1, 1000, 60.0), (1, 10, 90.0), (1, 1000, 80.0), (1, 10, 1.0), (1, 1000, 72.0), (3, 10, 50.0), (3, 1000, 20.0)];
     let turns = turns.into_iter().map(|(nodes, partitions, bytes)| turn(nodes, partitions, bytes)).collect();
