@@ -1,12 +1,12 @@
-//! Any bytes as what a producer sends: the head, the checksum, several batches one behind the other.
+//! Fuzzes produced batches: header parsing, checksums and splitting of concatenated batches.
 //!
-//! What `check` takes can be stamped and is taken again; what it refuses is refused with words.
+//! A batch that passes `check` must still pass after stamping. Every error must have a message.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use millpond_batch::{HEADER_BYTES, Header, check, split, stamp, stamp_append_time};
 
-/// Kafka's layout: where the checksum lies, and from where it covers.
+/// Byte offset of the checksum in Kafka's batch format. It covers the bytes from `CRC_FROM`.
 const CRC_AT: usize = 17;
 const CRC_FROM: usize = 21;
 
@@ -26,7 +26,7 @@ fuzz_target!(|data: &[u8]| {
     if data.len() < HEADER_BYTES {
         return;
     }
-    // A right checksum is beyond what chance finds: give it one.
+    // Fix the checksum, which the fuzzer cannot guess.
     let mut bytes = data.to_vec();
     let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
     bytes[CRC_AT..CRC_FROM].copy_from_slice(&crc.to_be_bytes());

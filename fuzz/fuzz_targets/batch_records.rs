@@ -1,7 +1,6 @@
-//! Any bytes as the records of a batch, in all five codecs: validating, decompressing within limits, parsing, filtering.
+//! Fuzzes the records of a batch with all five codecs: validation, bounded decompression, parsing and filtering.
 //!
-//! The first byte picks the codec, the second the number of records; the rest lies behind a sound head as the codec's data. The
-//! seeds lead past the decompressors to the parser of records.
+//! The first byte selects the codec and the second the record count. The rest is the compressed payload, placed after a valid header. The seeds decompress successfully, so they reach the record parser.
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
@@ -13,7 +12,7 @@ use millpond_batch::{
 
 const LIMITS: DecompressLimits = DecompressLimits { bytes_max: 1 << 20, ratio_from: 64 << 10, ratio_max: 100 };
 
-/// A batch of `count` records whose bytes behind the head are `body`, said to be of `codec`.
+/// Builds a batch whose header declares `count` records and `codec`, followed by `body`.
 fn batch(codec: u8, count: u8, body: &[u8]) -> Bytes {
     let mut head = Builder::new(Compression::None, 128);
     head.append(1_000, None, None, NO_HEADERS);
@@ -56,7 +55,7 @@ fuzz_target!(|data: &[u8]| {
     check(&batch).expect("made to be sound");
     let (validated, all) = (validate(&batch), read(&batch));
     if let Some(validated) = validated {
-        // What is acknowledged can be read, and its header tells the truth.
+        // An accepted batch is readable, and its header matches its records.
         let all = all.as_ref().expect("it was validated");
         assert!(all.iter().enumerate().all(|(n, record)| record.offset == n as u64));
         let mut corrected = BytesMut::from(&batch[..]);
@@ -66,10 +65,10 @@ fuzz_target!(|data: &[u8]| {
     }
     let Some(all) = all else { return };
     assert_eq!(all.len(), usize::from(*count));
-    // Headers were checked with their record; a header takes two bytes at the least, and nothing more than the limit came out.
+    // Headers are validated with their record. Each takes at least two bytes of the size-limited output.
     let headers: usize = all.iter().map(|r| r.headers().count()).sum();
     assert!(headers * 2 <= LIMITS.bytes_max);
-    // Keeping every other record keeps just those, as they were.
+    // Filtering keeps exactly the selected records, unchanged.
     let keep = |r: &Record| r.offset % 2 == 0;
     let kept: Vec<Record> = all.iter().filter(|r| keep(r)).cloned().collect();
     match filter::retain(&batch, LIMITS, Some(77), keep).expect("it was read before") {

@@ -1,4 +1,4 @@
-//! Any bytes as what a checkpoint says of a group, and as the frames around it.
+//! Fuzzes the decoding of checkpointed group state and the replay of journal frames.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -13,14 +13,14 @@ use millpond_log::{
 };
 use millpond_runtime::{GroupId, Index, Term, codec::Reader};
 
-/// What is read is written as the bytes that were read.
+/// Checks that decoded values encode back to the same bytes.
 fn round_trip(data: &[u8]) {
     let mut r = Reader::new(data);
     if let Ok(group) = decode_group(GroupId(1), &mut r) {
         let mut out = Vec::new();
         encode_group(&group, &mut out);
         let read = &data[..data.len() - r.left()];
-        // Flags that nobody has given a meaning are dropped.
+        // Undefined flags are dropped.
         assert_eq!(out.len(), read.len());
         let again = decode_group(GroupId(1), &mut Reader::new(&out)).expect("what we encoded");
         assert_eq!((again.config, again.settled, again.producers), (group.config, group.settled, group.producers));
@@ -50,7 +50,7 @@ fn round_trip(data: &[u8]) {
     assert!(Frames::new(data).count() <= data.len());
 }
 
-/// The bytes cut into payloads of frames, which are replayed as the first file of a journal: `len kind group payload`, again and again.
+/// Parses the input as repeated `len kind group payload` frames and replays them as the first journal file.
 fn replay(mut data: &[u8]) {
     let mut replay = Replay::default();
     replay.begin_file(1, true);

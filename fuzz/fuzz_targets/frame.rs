@@ -1,4 +1,4 @@
-//! Any bytes as a stream of the native protocol, in pieces of any size.
+//! Fuzzes the native protocol decoder with a stream that arrives in chunks of any size.
 #![no_main]
 
 use bytes::{BufMut, BytesMut};
@@ -11,11 +11,12 @@ use prost::Message;
 
 const LIMIT: usize = 4 << 20;
 const DECODER: Decoder = Decoder { frame_bytes_max: LIMIT };
-/// Kinds of frames, with the unknown one.
+/// Number of frame kinds, including `Unknown`.
 const KINDS: u16 = Kind::WhoLeads as u16 + 1;
 
-/// The frames of a stream that comes in pieces as long as `cut` says, and why it ended. No more memory than the claim of a
-/// length earns: what has arrived, and 1 MiB ahead of it.
+/// Decodes a stream in chunks of `cut` bytes. Returns the frames and the error that ended decoding, if any.
+///
+/// Asserts that a declared length reserves at most 1 MiB beyond the bytes received.
 fn frames(stream: &[u8], cut: usize) -> (Vec<Frame>, Option<FrameError>) {
     let (mut buf, mut got) = (BytesMut::new(), Vec::new());
     for piece in stream.chunks(cut.max(1)) {
@@ -27,20 +28,20 @@ fn frames(stream: &[u8], cut: usize) -> (Vec<Frame>, Option<FrameError>) {
                 Err(error) => return (got, Some(error)),
             }
         }
-        // What grows is doubled.
+        // The buffer grows by doubling.
         assert!(buf.capacity() <= 2 * (stream.len() + (1 << 20)) + 64, "{} bytes of memory for {}", buf.capacity(), stream.len());
     }
     (got, None)
 }
 
-/// A message that is read is written and read again as the same.
+/// Checks that a decoded message survives an encode and decode round trip.
 fn round_trip<M: Message + Default + PartialEq>(frame: &Frame) {
     let Ok(message) = frame.message::<M>() else { return };
     let bytes = encode(frame.kind, frame.flags, frame.correlation, &message, frame.payload.len());
     let mut again = BytesMut::from(&bytes[..]);
     again.put_slice(&frame.payload);
     let read = DECODER.decode(&mut again);
-    // The same message may be longer than it came: nothing keeps a stranger from shorter varints than ours, or from leaving fields out.
+    // The re-encoded message may be longer, because the sender may have used shorter varints or omitted fields.
     if let Ok(Some(read)) = read {
         assert_eq!((read.kind, read.flags, read.correlation, &read.payload), (frame.kind, frame.flags, frame.correlation, &frame.payload));
         assert!(read.message::<M>().expect("what we encoded") == message);
@@ -101,7 +102,7 @@ fn look(frame: &Frame) {
     }
 }
 
-/// A frame around a message of any bytes: chance does not find the lengths.
+/// Wraps arbitrary bytes in a frame with valid lengths, which the fuzzer rarely finds.
 fn framed(data: &[u8]) -> Vec<u8> {
     let [kind, flags, rest @ ..] = data else { return Vec::new() };
     assert!(Kind::try_from(i32::from(KINDS)).is_err(), "there is a kind that no frame here has");

@@ -1,7 +1,6 @@
-//! Any bytes as the files of a journal: opened in the simulator, appended to, closed, and opened again.
+//! Fuzzes journal recovery: the files are opened in the simulator, appended to, closed and reopened.
 //!
-//! Chance does not find checksums. So half of the inputs are bodies of flushes (`length u16, bytes`, again and again), around
-//! which the headers, heads and sectors are put right; some sectors are then left out, or damaged.
+//! The fuzzer cannot guess checksums, so three of the four input modes treat the input as commit bodies (repeated `length u16, bytes`) and wrap them in valid headers and sectors. Some sectors are then zeroed or corrupted.
 #![no_main]
 
 use bytes::BytesMut;
@@ -38,7 +37,7 @@ fn config() -> LogConfig {
     }
 }
 
-/// The frames of `body` with right heads, as far as their lengths go.
+/// Splits `body` into frames with valid headers. Returns the bytes and the frame count.
 fn mended(body: &[u8]) -> (Vec<u8>, u32) {
     let (mut out, mut frames) = (Vec::new(), 0);
     let mut rest = body;
@@ -49,7 +48,7 @@ fn mended(body: &[u8]) -> (Vec<u8>, u32) {
         let mut frame = frame.to_vec();
         let len = (frame.len() as u32).to_le_bytes();
         frame[..4].copy_from_slice(&len);
-        // Small numbers meet each other.
+        // Keep the numbers small, so that frames refer to the same groups, indexes and terms.
         for number in [12, 20, 28] {
             frame[number + 1..number + 8].fill(0);
         }
@@ -64,7 +63,7 @@ fn mended(body: &[u8]) -> (Vec<u8>, u32) {
     (out, frames)
 }
 
-/// Journal files of flushes that are right, but for what they say.
+/// Builds journal files of well-formed commits with arbitrary contents.
 fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
     let (mut flush_seq, mut prev_crc) = (1, 0);
@@ -133,7 +132,7 @@ fn states(log: &Log<SimRt>) -> States {
     log.groups().into_iter().map(|id| (id, log.state(id).map(|s| millpond_log::GroupState { bytes: 0, ..s }))).collect()
 }
 
-/// Opens the home; if that succeeds, reads everything, writes something, and closes it.
+/// Opens the log directory and, on success, reads and appends to every group and closes it.
 async fn live(rt: SimRt) -> Result<(States, States), LogError> {
     let (log, _) = Log::open(rt, PathBuf::from("/data/core-00"), config()).await?;
     log.check();
@@ -176,7 +175,7 @@ fn run(files: Vec<Vec<u8>>) {
     sim.block_on(NODE, move |rt| async move { put(&rt, &files).await }).expect("files are put in place");
     match sim.block_on(NODE, live) {
         Ok(Ok((_, after))) => {
-            // A crash now or later must find what was there.
+            // Recovery after a crash must restore the same state.
             sim.crash(NODE);
             sim.restart(NODE);
             match sim.block_on(NODE, live) {
@@ -187,13 +186,13 @@ fn run(files: Vec<Vec<u8>>) {
         }
         Ok(Err(error)) => {
             assert!(!error.advice().is_empty());
-            // Refused is refused: nothing was cut.
+            // A failed open must not truncate anything, so it fails the same way again.
             sim.crash(NODE);
             sim.restart(NODE);
             let again = sim.block_on(NODE, live);
             assert!(matches!(&again, Ok(Err(again)) if again.to_string() == error.to_string()), "first {error}, then {again:?}");
         }
-        // A segment that the journal speaks of is missing or damaged, and that is only seen when it is to grow.
+        // A segment that the journal refers to is missing or corrupt, which is detected only on append.
         Err(stopped) => assert!(sim.halted(NODE).is_some(), "{stopped}"),
     }
 }

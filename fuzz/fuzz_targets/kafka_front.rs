@@ -1,6 +1,6 @@
-//! Any bytes as what two clients of Kafka's protocol do: the whole front, with the partitions and groups behind it, on the simulator.
+//! Fuzzes the Kafka frontend, with its partitions and groups, using two simulated clients.
 //!
-//! An input is steps, one behind the other; the first byte of each says whose connection it is (bit 0) and what happens (bits 1 to 3):
+//! An input is a sequence of steps. The first byte of a step selects the connection (bit 0) and the action (bits 1 to 3):
 //!
 //! ```text
 //!   0  | key | version | len u16 | body |            a request; what stands before the body is right
@@ -13,8 +13,13 @@
 //!   7  | key | version | len u16 | body |            as 0
 //! ```
 //!
-//! Whatever comes: nobody panics; each connection has its requests answered in their order, or is closed; no more memory is taken than a core
-//! may have; once the connections are gone the front holds none; and a new client is served.
+//! For every input:
+//!
+//! - Nothing panics.
+//! - Each connection gets its responses in request order, or is closed.
+//! - Memory stays within the core's budget.
+//! - The frontend holds no memory after all connections close.
+//! - A new client is served.
 #![no_main]
 
 mod kafka_front {

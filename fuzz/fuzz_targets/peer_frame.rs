@@ -1,4 +1,4 @@
-//! Any bytes as what another node says: greetings and frames, and frames around any messages whose checksum is right.
+//! Fuzzes the peer protocol: handshakes, raw frames, and arbitrary messages in frames with a valid checksum.
 #![no_main]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -8,7 +8,7 @@ use millpond_raft::{
     wire::{Greeting, HEAD_BYTES, decode, encode, frame_len},
 };
 
-/// What is read is written and read again as the same.
+/// Checks that a decoded frame survives an encode and decode round trip.
 fn look(frame: &Bytes) {
     if let Ok(read) = decode(frame) {
         let again: Bytes = encode(read.life, &read.envelopes).concat().into();

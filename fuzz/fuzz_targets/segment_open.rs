@@ -1,6 +1,6 @@
-//! Any bytes as a segment file, through the pure functions that opening, reading and inspecting are made of.
+//! Fuzzes the pure functions that open, read and inspect segment files.
 //!
-//! Checksums are put right first where they lie, since chance does not find them: what is behind them is what is tried.
+//! The fuzzer cannot guess checksums, so they are recomputed to reach the code after the checks.
 #![no_main]
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use millpond_log::segment::{
 };
 use millpond_runtime::{GroupId, Index, Offset};
 
-/// The bytes with right checksums at the head, at the block behind it, and in the tail of the footer.
+/// Recomputes the checksums of the header, the first block and the footer.
 fn mended(data: &[u8], group: GroupId) -> Vec<u8> {
     let mut bytes = data.to_vec();
     let head = HEADER_BYTES as usize;
@@ -42,7 +42,7 @@ fn mended(data: &[u8], group: GroupId) -> Vec<u8> {
     bytes
 }
 
-/// The bytes with right checksums in a list of blocks that ends them.
+/// Recomputes the checksums of a trailing block list.
 fn mended_list(data: &[u8], group: GroupId) -> Vec<u8> {
     let mut bytes = data.to_vec();
     let end = bytes.len() as u64;

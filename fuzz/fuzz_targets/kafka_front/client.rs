@@ -1,4 +1,4 @@
-//! Clients that do as a step says, and look at what they are answered.
+//! Clients that execute steps and check the responses.
 
 use super::steps::{Step, What, frame};
 use bytes::{Buf, Bytes, BytesMut};
@@ -6,29 +6,29 @@ use millpond::kafka::wire::versions::{self, API_VERSIONS, FETCH, JOIN_GROUP, MET
 use millpond_runtime::{Conn, ConnRead, ConnWrite, Rt, Share, rt::timeout, sim::SimRt};
 use std::{cell::RefCell, collections::VecDeque, net::SocketAddr, rc::Rc, time::Duration};
 
-/// A server that takes nothing for so long takes nothing any more: it waits for its own answers to be made.
+/// Send timeout. After it, the server is assumed to have stopped reading until pending responses complete.
 const SEND_WITHIN: Duration = Duration::from_secs(5);
-/// What does not wait is answered within this time. What asks for many changes of the catalog has some for each.
+/// Response timeout for non-blocking requests. It allows for requests with many catalog changes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Larger than any answer.
+/// Upper bound on the size of a response.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// What is known of a connection.
+/// Protocol state of a connection.
 #[derive(Default)]
 struct Told {
     buf: BytesMut,
-    /// Requests that are not answered yet: their numbers and their APIs.
+    /// Correlation IDs and API keys of the pending requests.
     waiting: VecDeque<(i32, i16)>,
-    /// Something was sent that is no request: nothing can be said of what is answered.
+    /// Whether malformed data was sent, so that responses can no longer be checked.
     wild: bool,
-    /// Something was asked.
+    /// Whether a request has been sent.
     begun: bool,
     ended: bool,
 }
 
 impl Told {
-    /// Looks at the answers that are whole.
+    /// Consumes and checks the complete responses in the buffer.
     fn look(&mut self) {
         while let Some(len) = self.buf.first_chunk::<4>().map(|len| u32::from_be_bytes(*len) as usize) {
             assert!(self.wild || (4..ANSWER_BYTES_MAX).contains(&len), "an answer of {len} bytes");
@@ -41,7 +41,7 @@ impl Told {
         }
     }
 
-    /// Answers come in the order of the requests. Batches that are not to be acknowledged have none.
+    /// Checks that responses are in request order. Produce requests with `acks=0` get none.
     fn answered(&mut self, number: i32) {
         while let Some((next, key)) = self.waiting.pop_front() {
             if next == number {
@@ -52,10 +52,10 @@ impl Told {
         panic!("{number} is answered, and was not asked");
     }
 
-    /// Whether all is answered that must be by now.
+    /// Returns whether all required responses have arrived.
     fn is_done(&self) -> bool {
         let first = self.waiting.iter().find(|(_, key)| *key != PRODUCE.key);
-        // What waits for something else does so as long as it was told to, and so does all that comes behind it.
+        // A blocking request may wait for its full timeout, and delays all later responses.
         let waits = first.is_none_or(|(_, key)| [FETCH.key, JOIN_GROUP.key, SYNC_GROUP.key].contains(key));
         self.ended || self.wild || waits
     }
@@ -69,7 +69,7 @@ struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        // Its reader hears it, and lets go of the other half.
+        // The reader task then sees EOF and drops the read half.
         self.write.shutdown();
     }
 }
@@ -83,7 +83,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Nobody is connected yet.
+    /// Creates the clients, which connect on first use.
     pub fn new(rt: SimRt, at: SocketAddr) -> Self {
         Self { rt, at, open: [None, None], number: 0 }
     }
@@ -118,13 +118,13 @@ impl Clients {
         let rt = self.rt.clone();
         let connection = self.connection(on).await;
         if !connection.stuck && !bytes.is_empty() {
-            // It may have been closed, which is what the reader hears.
+            // Ignore send errors: the reader task detects a closed connection.
             connection.stuck = timeout(&rt, SEND_WITHIN, connection.write.send(&[Bytes::from(bytes)])).await.is_err();
             connection.told.borrow_mut().wild |= connection.stuck;
         }
     }
 
-    /// Does as it says.
+    /// Executes a step.
     pub async fn take(&mut self, Step { on, what }: Step) {
         match what {
             What::Request(key, version, body, crumbs) => self.ask(on, (key, version), &body, crumbs).await,
@@ -155,7 +155,7 @@ impl Clients {
         self.number += 1;
         let number = self.number;
         let told = Rc::clone(&self.connection(on).await.told);
-        // What begins with an API that nobody knows is taken for our own protocol, and answered in that.
+        // A connection that starts with an unknown API key is treated as the native protocol.
         let is_first = !std::mem::replace(&mut told.borrow_mut().begun, true);
         told.borrow_mut().wild |= is_first && versions::api(key).is_err();
         told.borrow_mut().waiting.push_back((number, key));
@@ -169,7 +169,7 @@ impl Clients {
         }
     }
 
-    /// Waits for the answers, and goes away.
+    /// Waits for the responses and disconnects.
     pub async fn finish(&mut self) {
         let mut left = ANSWER_WITHIN;
         while !self.open.iter().flatten().all(|connection| connection.told.borrow().is_done()) {
@@ -180,7 +180,7 @@ impl Clients {
         self.open = [None, None];
     }
 
-    /// A client that behaves is served.
+    /// Asserts that a well-behaved client is served.
     pub async fn probe(&mut self) {
         self.ask(0, (API_VERSIONS.key, 0), &[], false).await;
         self.ask(0, (METADATA.key, 1), &[0, 0, 0, 0], false).await;

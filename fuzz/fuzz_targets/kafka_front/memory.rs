@@ -1,4 +1,4 @@
-//! How much memory the process takes: an allocator that counts.
+//! A counting allocator that measures peak memory.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -8,14 +8,14 @@ use std::{
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 
-/// The system's, counted.
+/// The system allocator with byte counting.
 pub struct Counted;
 
 fn more(bytes: usize) {
     PEAK.fetch_max(LIVE.fetch_add(bytes, Relaxed) + bytes, Relaxed);
 }
 
-// SAFETY: the system's allocator does all of it.
+// SAFETY: every method delegates to the system allocator.
 unsafe impl GlobalAlloc for Counted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         more(layout.size());
@@ -43,14 +43,14 @@ unsafe impl GlobalAlloc for Counted {
     }
 }
 
-/// Bytes that are taken now; the largest number is counted anew.
+/// Resets the peak and returns the bytes currently allocated.
 pub fn begin() -> usize {
     let live = LIVE.load(Relaxed);
     PEAK.store(live, Relaxed);
     live
 }
 
-/// The most that was taken beyond `before`, in bytes.
+/// Returns the peak allocation above `before`, in bytes.
 pub fn peak_since(before: usize) -> usize {
     PEAK.load(Relaxed).saturating_sub(before)
 }

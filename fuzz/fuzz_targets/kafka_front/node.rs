@@ -1,4 +1,4 @@
-//! A node of one core on the simulator, as it starts in production, and what must be true of it.
+//! A simulated single-core node with the production startup path, and its invariants.
 
 use millpond::{
     boot::{self, Begun, Start},
@@ -23,11 +23,11 @@ use std::{
 const SERVER: NodeId = NodeId(1);
 const CLIENT: NodeId = NodeId(2);
 const PORT: u16 = 7400;
-/// A core takes no less for its budget.
+/// Minimum memory budget of a core.
 const MEMORY_BYTES: usize = 64 << 20;
-/// What a partition takes that no budget counts, and what the simulated disk keeps of it, in bytes.
+/// Per-partition allowance for unaccounted memory and simulated disk contents, in bytes.
 const PARTITION_BYTES: usize = 16 << 10;
-/// All that was begun has ended after this time: whoever joins a group may wait for half an hour.
+/// Time within which all requests finish. A JoinGroup may wait for half an hour.
 const QUIET_WITHIN: Duration = Duration::from_secs(2 * 3600);
 
 fn config() -> NodeConfig {
@@ -59,14 +59,14 @@ fn config() -> NodeConfig {
     }
 }
 
-/// See the module.
+/// A single-core node in the simulator.
 pub struct Node {
     sim: Sim,
     begun: Rc<RefCell<Option<Begun<SimRt>>>>,
 }
 
 impl Node {
-    /// One that serves.
+    /// Starts a node and waits until it serves.
     pub fn start() -> Self {
         let (sim, begun) = (Sim::new(1), Rc::new(RefCell::new(None)));
         let here = Rc::clone(&begun);
@@ -82,21 +82,21 @@ impl Node {
         Self { sim, begun }
     }
 
-    /// Runs clients to their end.
+    /// Runs the clients to completion.
     pub fn run<F: Future<Output = ()> + 'static>(&self, clients: impl FnOnce(SimRt, SocketAddr) -> F) {
         let at = self.sim.node(SERVER).addr(PORT);
         self.sim.block_on(CLIENT, |rt| clients(rt, at)).expect("clients come to their end");
         assert!(self.sim.node(SERVER).is_up(), "the node went down: {:?}", self.sim.halted(SERVER));
     }
 
-    /// Nobody is connected, and nothing is held for anybody.
+    /// Asserts that the frontend eventually has no connections and holds no memory.
     pub fn check_quiet(&self) {
         let is = || self.begun.borrow().as_ref().map(|begun| (begun.front.connections(), begun.front.held()));
         let quiet = self.sim.run_until(|| is() == Some((0, 0)), QUIET_WITHIN);
         quiet.unwrap_or_else(|stopped| panic!("connections and bytes that are left: {:?}, {stopped}", is()));
     }
 
-    /// What was taken at the most, in bytes, is within the budget.
+    /// Asserts that `peak` bytes are within the budget.
     pub fn check_memory(&self, peak: usize) {
         let partitions = self.begun.borrow().as_ref().map_or(0, |begun| begun.core.catalog.borrow().partitions());
         assert!(peak <= MEMORY_BYTES + partitions * PARTITION_BYTES, "{peak} bytes were taken, with {partitions} partitions");
@@ -105,7 +105,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It keeps the simulation that it is a part of.
+        // Break the reference cycle between the node and the simulation.
         self.begun.borrow_mut().take();
     }
 }

@@ -1,33 +1,33 @@
-//! What an input says.
+//! Decoding of a fuzz input into steps.
 
 use millpond::kafka::wire::versions;
 
-/// Where the checksum of a batch lies, from where it covers, and what is of fixed size.
+/// Byte offset of a batch's checksum. It covers the bytes from `CRC_FROM`.
 const CRC_AT: usize = 17;
 const CRC_FROM: usize = 21;
 const BATCH_HEAD_BYTES: usize = 61;
 const LENGTH_AT: usize = 8;
 const MAGIC_AT: usize = 16;
 
-/// What comes next on one of the connections.
+/// An action on one of the connections.
 pub struct Step {
-    /// Which one.
+    /// Connection index.
     pub on: usize,
-    /// What.
+    /// Action to perform.
     pub what: What,
 }
 
-/// See [`Step`].
+/// Action of a [`Step`].
 pub enum What {
     /// A request: its API, its version, its body, and whether it comes byte by byte.
     Request(i16, i16, Vec<u8>, bool),
-    /// A request that says of itself that it is longer or shorter than it is: by so much, or a length that is no length.
+    /// A request with a wrong length prefix. The first field is the difference, or selects an extreme length.
     Lying(i8, i16, i16, Vec<u8>),
-    /// Bytes as they are.
+    /// Raw bytes.
     Raw(Vec<u8>),
-    /// So many ms pass.
+    /// Advances time by this many ms.
     Pass(u64),
-    /// The client goes away.
+    /// Closes the connection.
     Close,
 }
 
@@ -79,7 +79,7 @@ pub fn steps(data: Vec<u8>) -> impl Iterator<Item = Step> {
     std::iter::from_fn(move || input.next())
 }
 
-/// Chance does not find checksums.
+/// Sets a valid length, magic and checksum, which the fuzzer cannot guess.
 fn mended(mut batch: Vec<u8>) -> Vec<u8> {
     if batch.len() < BATCH_HEAD_BYTES {
         return batch;
@@ -92,7 +92,7 @@ fn mended(mut batch: Vec<u8>) -> Vec<u8> {
     batch
 }
 
-/// The body of a request that produces it to the first partition of `t`.
+/// Encodes the body of a Produce request for partition 0 of `t`.
 fn produce(version: i16, acks: u8, batch: &[u8]) -> Vec<u8> {
     let flexible = versions::PRODUCE.is_flexible(version);
     let acks = i16::from(acks % 3) - 1;
@@ -118,7 +118,7 @@ fn produce(version: i16, acks: u8, batch: &[u8]) -> Vec<u8> {
     body
 }
 
-/// The frame of a request, whose number is `number`.
+/// Encodes a request frame with the correlation ID `number`.
 pub fn frame(number: i32, key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; 4];
     frame.extend(key.to_be_bytes());
