@@ -440,7 +440,7 @@ impl FromStr for Rate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("`{text}` is no rate; try 20k, 500 or 70%");
+        let bad = || format!("invalid rate `{text}`; try 20k, 500 or 70%");
         let (rate, ok) = match text.strip_suffix('%') {
             Some(percent) => {
                 let share = percent.parse::<f64>().map_err(|_| bad())? / 100.0;

@@ -52,12 +52,12 @@ impl Shape {
     /// # Errors
     /// If the message size or the batch size is out of range.
     pub fn of(work: &WorkArgs) -> Result<Self> {
-        ensure!(work.message_size >= 1 && work.message_size <= 8 << 20, "--message-size goes from 1 byte to 8 MiB");
+        ensure!(work.message_size >= 1 && work.message_size <= 8 << 20, "--message-size must be between 1 byte and 8 MiB");
         let key_bytes = if work.keys >= 1.0 { KEY_BYTES as u64 } else { 0 };
         let fit = (work.batch_bytes.saturating_sub(61) / (work.message_size + key_bytes + RECORD_BYTES)).max(1);
         let records = work.batch_records.unwrap_or(fit as usize);
         let bytes = records as u64 * (work.message_size + key_bytes + RECORD_BYTES);
-        ensure!(bytes <= 15 << 20, "a batch of {bytes} bytes is more than a server takes");
+        ensure!(bytes <= 15 << 20, "a batch of {bytes} bytes exceeds the server's maximum batch size");
         Ok(Self {
             value_bytes: work.message_size as usize,
             records,

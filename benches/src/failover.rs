@@ -42,7 +42,7 @@ const WANTED: (Duration, Duration) = (Duration::from_millis(600), Duration::from
 
 /// Runs the failover benchmark. The servers are terminated afterwards, even on failure.
 pub(crate) fn run(args: &FailoverArgs, common: &Common) -> Result<()> {
-    ensure!((3..=9).contains(&args.nodes), "three nodes at least, and nine at most");
+    ensure!((3..=9).contains(&args.nodes), "--nodes must be between 3 and 9");
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the failover test")?;
     let done = runtime.block_on(async {
@@ -109,7 +109,7 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
         }
     }
     drop((going, goes));
-    while let Some(ended) = timeout(GAP_MAX, writers.join_next()).await.context("a writer does not end")? {
+    while let Some(ended) = timeout(GAP_MAX, writers.join_next()).await.context("timed out waiting for a writer to stop")? {
         ended.context("a writer")??;
     }
     cluster.stop().await?;
@@ -122,7 +122,7 @@ async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summar
     let leaders = cluster.leaders(TOPIC).await?;
     let victim = leaders[dice.random_range(0..leaders.len())];
     let killed = Instant::now();
-    *shared.lock().expect("nobody panics while holding this") = Watch { killed: Some(killed), acked: vec![None; leaders.len()] };
+    *shared.lock().expect("no code panics while holding this lock") = Watch { killed: Some(killed), acked: vec![None; leaders.len()] };
     cluster.kill(victim).await?;
     let mut led = None;
     let acked = loop {
@@ -130,12 +130,12 @@ async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summar
         if led.is_none() && cluster.leaders(TOPIC).await.is_ok_and(|leaders| !leaders.contains(&victim)) {
             led = Some(killed.elapsed());
         }
-        let acked = shared.lock().expect("nobody panics while holding this").acked.clone();
+        let acked = shared.lock().expect("no code panics while holding this lock").acked.clone();
         match acked.iter().copied().collect::<Option<Vec<Instant>>>() {
             Some(all) => break all,
             None if killed.elapsed() > GAP_MAX => {
                 let none: Vec<usize> = (0..acked.len()).filter(|partition| acked[*partition].is_none()).collect();
-                bail!("{GAP_MAX:?} after node {} was killed, partitions {none:?} took no write; it led {leaders:?}", victim + 1);
+                bail!("{GAP_MAX:?} after node {} was killed, partitions {none:?} have acknowledged no write; leaders before the kill: {leaders:?}", victim + 1);
             }
             None => {}
         }
@@ -168,7 +168,7 @@ async fn writer(client: Client, partition: usize, every: Duration, shared: Share
                 _ = goes.changed() => return Ok(()),
             }
             let delivery = send(&producer, partition).await?;
-            sent.send(delivery).await.context("nobody waits for acks")?;
+            sent.send(delivery).await.context("the ack receiver has stopped")?;
         }
     };
     tokio::try_join!(sending, listen(acks, partition, &shared)).map(drop)
@@ -185,7 +185,7 @@ async fn send(producer: &Producer, partition: usize) -> Result<(Instant, Deliver
 async fn listen(mut acks: mpsc::Receiver<(Instant, Delivery)>, partition: usize, shared: &Shared) -> Result<()> {
     while let Some((sent, delivery)) = acks.recv().await {
         delivery.await.with_context(|| format!("a record of partition {partition}"))?;
-        let mut watch = shared.lock().expect("nobody panics while holding this");
+        let mut watch = shared.lock().expect("no code panics while holding this lock");
         if watch.killed.is_some_and(|killed| sent >= killed) {
             watch.acked[partition].get_or_insert_with(Instant::now);
         }
@@ -241,7 +241,7 @@ impl Summary {
             value.to_string()
         } else {
             format!(
-                "kills          {}\nnext write     {}\n  elsewhere    {}\nall led again  {}\nwhole again    {}\nwanted         p50 below {:?}, p99 below {:?}: {}",
+                "kills          {}\nnext write     {}\n  elsewhere    {}\nnew leaders    {}\nhealthy again  {}\ntarget         p50 below {:?}, p99 below {:?}: {}",
                 self.rounds,
                 gaps.text(),
                 others.text(),

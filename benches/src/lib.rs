@@ -2,7 +2,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "the harness stands outside of the server: the clock, threads, files and sockets are its own"
+    reason = "the harness runs outside the server's runtime and uses the clock, threads, files and sockets directly"
 )]
 
 pub mod args;

@@ -100,9 +100,9 @@ impl LimitSpec {
 
     fn check(&self) -> Result<()> {
         ensure!(self.write_bytes > 0 && self.write_bytes.is_multiple_of(sys::ring::ALIGN), "a write must be a multiple of 4 KiB");
-        ensure!(self.writers <= 1024, "more than 1,024 writers in one sync are not measured");
+        ensure!(self.writers <= 1024, "at most 1,024 writers per sync are supported");
         let group = (self.write_bytes * self.writers) as u64;
-        ensure!(group <= 1 << 30, "one sync for {group} bytes: that is more than 1 GiB");
+        ensure!(group <= 1 << 30, "{group} bytes per sync exceed the limit of 1 GiB");
         ensure!(self.file_bytes >= 2 * group, "the file must hold two groups of writes, {} bytes", 2 * group);
         Ok(())
     }
@@ -124,7 +124,7 @@ impl Drop for Scratch {
 /// If the parameters are invalid, disk I/O fails, or the thread cannot be pinned or panics.
 pub fn run(spec: &LimitSpec, progress: impl Fn(&str) + Sync) -> Result<Limit> {
     spec.check()?;
-    std::fs::create_dir_all(&spec.dir).with_context(|| format!("making {}", spec.dir.display()))?;
+    std::fs::create_dir_all(&spec.dir).with_context(|| format!("creating {}", spec.dir.display()))?;
     let device = Device::under(&spec.dir).ok().flatten();
     std::thread::scope(|scope| {
         let all = || {
@@ -155,9 +155,9 @@ fn measure_all(spec: &LimitSpec, device: Option<&Device>, progress: &impl Fn(&st
     if spec.writes {
         progress("limit: one write, one sync");
         limit.one_by_one = bench.commits(1, spec.write_bytes)?;
-        progress("limit: gathered writes, one sync");
+        progress("limit: batched writes, one sync");
         limit.gathered = bench.commits(1, group)?;
-        progress("limit: writes side by side, one sync");
+        progress("limit: concurrent writes, one sync");
         limit.side_by_side = bench.commits(spec.writers, spec.write_bytes)?;
     }
     if spec.reads {
@@ -170,7 +170,7 @@ fn measure_all(spec: &LimitSpec, device: Option<&Device>, progress: &impl Fn(&st
 fn open(path: &Path, spec: &LimitSpec) -> Result<Ring> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT);
-    let file: File = options.open(path).with_context(|| format!("making {} for direct I/O", path.display()))?;
+    let file: File = options.open(path).with_context(|| format!("creating {} for direct I/O", path.display()))?;
     let memory = (spec.write_bytes * spec.writers).max(READ_BYTES * READ_DEPTH);
     let depth = (spec.writers + 1).max(READ_DEPTH);
     Ring::new(file, depth, memory).context("setting up io_uring (is it allowed here?)")
@@ -193,7 +193,7 @@ impl Bench<'_> {
                 short |= completed.bytes != bytes && completed.bytes != 0;
             })?;
         }
-        ensure!(!short, "the disk moved less than asked");
+        ensure!(!short, "short write");
         Ok(())
     }
 
@@ -278,7 +278,7 @@ impl Bench<'_> {
                 short |= completed.bytes != READ_BYTES;
             })?;
         }
-        ensure!(!short, "the disk read less than asked");
+        ensure!(!short, "short read");
         let seconds = start.elapsed().as_secs_f64();
         Ok(self.figure((done * READ_BYTES as u64) as f64 / seconds, done as f64 / seconds, &histogram, before))
     }

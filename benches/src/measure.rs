@@ -16,7 +16,7 @@ const SLOT_MIN: Duration = Duration::from_millis(100);
 /// Creates a histogram of latencies in nanoseconds with three significant digits.
 #[must_use]
 pub fn latencies() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("bounds that hdrhistogram takes")
+    Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("valid histogram bounds")
 }
 
 /// Counts one latency.
@@ -99,7 +99,7 @@ struct Counting {
 
 impl Counting {
     fn new() -> Self {
-        let latency = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).expect("bounds that hdrhistogram takes");
+        let latency = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).expect("valid histogram bounds");
         Self { slot: Slot::default(), latency }
     }
 

@@ -131,7 +131,7 @@ async fn answer(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow::Result
             encode(kind, Flags::REPLY, id, &InitProducerReply { producer_id: state.producers, epoch: 0 }, 0)
         }
         Kind::Produce => encode(kind, Flags::REPLY, id, &produce(frame, &mut state)?, 0),
-        other => encode(other, Flags::FAILURE, id, &Failure::new(Code::BadRequest, "the mock does not know this", ""), 0),
+        other => encode(other, Flags::FAILURE, id, &Failure::new(Code::BadRequest, "request not supported by the mock", ""), 0),
     })
 }
 
@@ -146,9 +146,9 @@ fn produce(mut frame: Frame, state: &mut State) -> anyhow::Result<ProduceReply> 
         let sequence = partition.sequences.entry(header.producer_id).or_default();
         if state.overloaded > 0 {
             state.overloaded -= 1;
-            result.failure = Some(Failure::new(Code::Overloaded, "no room", ""));
+            result.failure = Some(Failure::new(Code::Overloaded, "overloaded", ""));
         } else if header.is_idempotent() && *sequence != header.base_sequence {
-            result.failure = Some(Failure::new(Code::OutOfOrderSequence, "a gap", ""));
+            result.failure = Some(Failure::new(Code::OutOfOrderSequence, "sequence gap", ""));
         } else {
             *sequence += header.record_span() as i32;
             result.base_offset = partition.end();

@@ -35,12 +35,12 @@ impl Process {
             sys::pin_thread(&cpus)?;
             command.spawn().map(Self)
         };
-        std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that starts it panicked")))
+        std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
     }
 
     /// Returns the process id.
     pub(crate) fn pid(&self) -> Result<u32> {
-        self.0.id().context("the process has ended by itself")
+        self.0.id().context("the process has already exited")
     }
 
     /// Takes the child's stdout, if it is piped and has not been taken yet.
@@ -56,12 +56,12 @@ impl Process {
     /// Waits up to `at_most` for the process to exit.
     pub(crate) async fn wait(&mut self, at_most: Duration) -> Result<ExitStatus> {
         let ended = timeout(at_most, self.0.wait()).await;
-        ended.with_context(|| format!("it does not end within {at_most:?}"))?.context("waiting for a process")
+        ended.with_context(|| format!("the process did not exit within {at_most:?}"))?.context("waiting for a process")
     }
 
     /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn stop(mut self) -> Result<ExitStatus> {
-        sys::ask_to_stop(self.pid()?).context("asking it to stop")?;
+        sys::ask_to_stop(self.pid()?).context("sending SIGTERM")?;
         self.wait(STOP_TIMEOUT).await
     }
 
@@ -80,13 +80,13 @@ impl Process {
 
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        if self.0.try_wait().context("looking at a process")?.is_none() {
+        if self.0.try_wait().context("checking the process status")?.is_none() {
             self.0.start_kill().context("killing a process")?;
         }
         let until = Instant::now() + REAP_TIMEOUT;
         // Files and ports are released on exit, which usually takes well under a millisecond.
         while self.0.try_wait().context("waiting for a process")?.is_none() {
-            ensure!(Instant::now() < until, "a process was killed and is still there");
+            ensure!(Instant::now() < until, "a process did not exit after SIGKILL");
             std::thread::sleep(Duration::from_micros(200));
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if let Err(error) = self.kill() {
-            tracing::warn!(%error, "a process may be left behind");
+            tracing::warn!(%error, "failed to kill child process");
         }
     }
 }

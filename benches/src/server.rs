@@ -42,7 +42,7 @@ pub(crate) fn cpus(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
         return Ok(allowed.to_vec());
     }
     if let Ok(count) = text.parse::<usize>() {
-        ensure!((1..=allowed.len()).contains(&count), "{count} cores are asked for, {} may be used", allowed.len());
+        ensure!((1..=allowed.len()).contains(&count), "{count} cores requested, but only {} are available", allowed.len());
         return Ok(allowed[..count].to_vec());
     }
     cpu_list(text, allowed)
@@ -50,7 +50,7 @@ pub(crate) fn cpus(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
 
 /// Parses a CPU list such as `0,2-5`. A single number is a CPU id, not a count.
 pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
-    let bad = || format!("`{text}` names no CPUs; try 0, or 0,2-5");
+    let bad = || format!("invalid CPU list `{text}`; try 0, or 0,2-5");
     let mut out = Vec::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -60,7 +60,7 @@ pub(crate) fn cpu_list(text: &str, allowed: &[usize]) -> Result<Vec<usize>> {
     }
     match out.iter().find(|cpu| !allowed.contains(cpu)) {
         None => Ok(out),
-        Some(cpu) => bail!("CPU {cpu} may not be used; {allowed:?} may"),
+        Some(cpu) => bail!("CPU {cpu} is not available; allowed CPUs: {allowed:?}"),
     }
 }
 
@@ -72,7 +72,7 @@ impl Placement {
     pub fn of(args: &ServerArgs, allowed: &[usize]) -> Result<Self> {
         let server = cpus(args.server_cpus.as_deref().unwrap_or("1"), allowed)?;
         if let Some(cpu) = args.client_cpus.iter().find(|cpu| !allowed.contains(cpu)) {
-            bail!("CPU {cpu} may not be used; {allowed:?} may");
+            bail!("CPU {cpu} is not available; allowed CPUs: {allowed:?}");
         }
         let client = if args.client_cpus.is_empty() {
             allowed.iter().copied().filter(|cpu| !server.contains(cpu)).collect()
@@ -121,7 +121,7 @@ impl Server {
     /// # Errors
     /// If the server does not start. The error includes the end of its log.
     pub fn start(spec: &ServerSpec) -> Result<Self> {
-        fs::create_dir_all(&spec.data).with_context(|| format!("making {}", spec.data.display()))?;
+        fs::create_dir_all(&spec.data).with_context(|| format!("creating {}", spec.data.display()))?;
         let log = spec.log();
         let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
         // Use ranges: a single number would be parsed as a core count.
@@ -134,11 +134,11 @@ impl Server {
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let mut child = spawn_on(command, &spec.cpus).with_context(|| format!("starting {}", spec.program.display()))?;
-        let stdout = child.stdout.take().context("its output was to be a pipe")?;
+        let stdout = child.stdout.take().context("server stdout is not a pipe")?;
         match first_line(stdout) {
             Ok(ready) => {
                 let Ready { listen, http } = serde_json::from_str(&ready).with_context(|| format!("reading `{}`", ready.trim()))?;
-                let http = http.context("the server serves no HTTP")?;
+                let http = http.context("the server has no HTTP listener")?;
                 Ok(Self { child, spec: spec.clone(), listen: listen.to_string(), http })
             }
             Err(error) => {
@@ -167,7 +167,7 @@ impl Server {
     /// # Errors
     /// If the server does not exit in time or exits with an error.
     pub fn stop(mut self) -> Result<ServerSpec> {
-        sys::ask_to_stop(self.child.id()).context("asking the server to stop")?;
+        sys::ask_to_stop(self.child.id()).context("sending SIGTERM to the server")?;
         let until = Instant::now() + STOP_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().context("waiting for the server")? {
@@ -191,8 +191,8 @@ impl Server {
 
 /// Samples the resource usage and metrics of a server pinned to `cpus`.
 pub(crate) fn look(pid: u32, http: SocketAddr, cpus: &[usize]) -> Result<Look> {
-    let process = Process::look(pid).context("looking at the server's process")?;
-    let busy_s = busy_s(cpus).context("asking how busy CPUs are")? / cpus.len().max(1) as f64;
+    let process = Process::look(pid).context("reading the server's resource usage")?;
+    let busy_s = busy_s(cpus).context("reading CPU utilization")? / cpus.len().max(1) as f64;
     Ok(Look { process, cpus_busy_s: Some(busy_s), metrics: scrape(http)? })
 }
 
@@ -219,7 +219,7 @@ fn spawn_on(mut command: Command, cpus: &[usize]) -> std::io::Result<Child> {
         sys::pin_thread(&cpus)?;
         command.spawn()
     };
-    std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that starts it panicked")))
+    std::thread::spawn(start).join().unwrap_or_else(|_| Err(std::io::Error::other("the spawning thread panicked")))
 }
 
 fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
@@ -233,8 +233,8 @@ fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
         // Drain the pipe so that the server never blocks on stdout.
         let _ = std::io::copy(&mut stdout, &mut std::io::sink());
     });
-    let read = came.recv_timeout(START_TIMEOUT).with_context(|| format!("waiting {START_TIMEOUT:?} for it to serve"))?;
-    read.context("reading what it says")?.context("it ended before it served")
+    let read = came.recv_timeout(START_TIMEOUT).with_context(|| format!("waiting {START_TIMEOUT:?} for the server to become ready"))?;
+    read.context("reading server output")?.context("the server exited before it was ready")
 }
 
 pub(crate) fn tail(log: &Path) -> String {
@@ -298,8 +298,8 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {at}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.take(64 << 20).read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP answer")?;
-    ensure!(head.split(' ').nth(1) == Some("200"), "the server says: {}", head.lines().next().unwrap_or_default());
+    let (head, body) = answer.split_once("\r\n\r\n").context("malformed HTTP response")?;
+    ensure!(head.split(' ').nth(1) == Some("200"), "unexpected HTTP status: {}", head.lines().next().unwrap_or_default());
     Ok(body.to_owned())
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A number of bytes: `4096`, `16KiB`, `1MB`.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let bad = || format!("`{text}` is no size; try 16KiB, 1MiB or 4096");
+    let bad = || format!("invalid size `{text}`; try 16KiB, 1MiB or 4096");
     let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let number: f64 = text[..digits].parse().map_err(|_| bad())?;
     let unit = match text[digits..].trim().to_ascii_lowercase().as_str() {
@@ -23,7 +23,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 
 /// A count or a rate: `1000`, `10k`, `1.5M`.
 pub fn count(text: &str) -> Result<f64, String> {
-    let bad = || format!("`{text}` is no number; try 1000, 10k or 1.5M");
+    let bad = || format!("invalid number `{text}`; try 1000, 10k or 1.5M");
     let (digits, unit) = match text.char_indices().last() {
         Some((at, 'k' | 'K')) => (&text[..at], 1e3),
         Some((at, 'm' | 'M')) => (&text[..at], 1e6),
@@ -39,13 +39,13 @@ pub fn positive(text: &str) -> Result<usize, String> {
     if value >= 1.0 && value.fract() == 0.0 && value < 1e9 {
         Ok(value as usize)
     } else {
-        Err(format!("`{text}` must be a whole number from 1 on"))
+        Err(format!("`{text}` must be a positive integer"))
     }
 }
 
 /// A time span: `10s`, `500ms`, `2m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|_| format!("`{text}` is no time span; try 10s, 500ms or 2m"))
+    humantime::parse_duration(text).map_err(|_| format!("invalid duration `{text}`; try 10s, 500ms or 2m"))
 }
 
 /// Formats nanoseconds in the most readable unit.

@@ -166,7 +166,7 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn describe_cluster(&self) -> Result<DescribeClusterReply> {
-        self.client.ask("asking how the cluster is", Kind::DescribeCluster, &DescribeCluster {}, Repeat::Freely).await
+        self.client.ask("describing the cluster", Kind::DescribeCluster, &DescribeCluster {}, Repeat::Freely).await
     }
 
     /// Changes a node's state and returns once the cluster has recorded the change.
@@ -241,7 +241,7 @@ impl Admin {
         let MetadataReply { endpoints, topics, .. } = self.client.metadata(&[name]).await?;
         let doing = format!("describing topic {name}");
         let Some(mut topic) = topics.into_iter().find(|t| t.name == name) else {
-            let what = "metadata without the topic that was asked for".into();
+            let what = "metadata response lacks the requested topic".into();
             return Err(Error::Protocol { doing, endpoint: "the server".into(), what });
         };
         match topic.failure.take() {
@@ -294,7 +294,7 @@ impl Admin {
             let request = ListOffsets { partitions: some.iter().map(one).collect() };
             let reply: ListOffsetsReply = self.client.ask(doing, Kind::ListOffsets, &request, Repeat::Freely).await?;
             if reply.results.len() != some.len() {
-                let what = format!("{} offsets were asked for, {} came", some.len(), reply.results.len());
+                let what = format!("requested {} offsets, received {}", some.len(), reply.results.len());
                 return Err(Error::Protocol { doing: doing.into(), endpoint: "the server".into(), what });
             }
             for (at, result) in reply.results.into_iter().enumerate() {
@@ -361,7 +361,7 @@ impl Admin {
     /// If the request times out.
     pub async fn positions(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
         let request = FetchOffsets { group: group.into(), partitions: Vec::new() };
-        let doing = format!("fetching positions of group {group}");
+        let doing = format!("fetching committed offsets of group {group}");
         let reply: FetchOffsetsReply = self.client.ask(&doing, Kind::FetchOffsets, &request, Repeat::Freely).await?;
         Ok(reply.positions.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
@@ -422,7 +422,7 @@ const POSITIONS_PER_COMMIT: usize = 500;
 
 /// Commits offsets in chunks and returns the first failure.
 pub(crate) async fn commit(client: &Client, group: &str, member_id: &str, member_epoch: i64, positions: &[Position]) -> Result<()> {
-    let doing = format!("committing positions of group {group}");
+    let doing = format!("committing offsets of group {group}");
     let (committer, sequence) = client.next_commit();
     for some in positions.chunks(POSITIONS_PER_COMMIT) {
         let (group, member_id, positions) = (group.into(), member_id.into(), some.to_vec());

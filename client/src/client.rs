@@ -303,7 +303,7 @@ impl Client {
     }
 
     pub(crate) async fn ask_metadata(&self, request: wire::Metadata) -> Result<MetadataReply> {
-        let reply: MetadataReply = self.ask("asking where topics live", Kind::Metadata, &request, Repeat::Freely).await?;
+        let reply: MetadataReply = self.ask("fetching metadata", Kind::Metadata, &request, Repeat::Freely).await?;
         self.inner.cache.learn(&reply);
         Ok(reply)
     }
@@ -330,7 +330,7 @@ impl Client {
         self.inner.cache.topic_of_any_age(name).ok_or_else(|| Error::Protocol {
             doing: format!("looking up {name}"),
             endpoint: "the server".into(),
-            what: "metadata without the topic that was asked for".into(),
+            what: "metadata response lacks the requested topic".into(),
         })
     }
 
@@ -427,7 +427,7 @@ impl Client {
         }
         let mut last = None;
         while let Some(joined) = asked.join_next().await {
-            match joined.expect("no code panics while it asks, and nobody aborts it") {
+            match joined.expect("bootstrap tasks do not panic and are never aborted") {
                 (n, Ok(reply)) => {
                     self.inner.turn.store(n, Ordering::Relaxed);
                     self.inner.cache.learn(&reply);

@@ -160,13 +160,13 @@ impl Sent {
 
 impl std::fmt::Debug for Sent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sent").field("begins", &self.begins).finish_non_exhaustive()
+        f.debug_struct("Sent").field("stream_offset", &self.begins).finish_non_exhaustive()
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.die("it was closed on this side");
+        self.0.die("connection closed by the client");
     }
 }
 
@@ -210,7 +210,7 @@ impl Conn {
     /// Closes the connection if it is still connecting. Its queued requests were not written and can be sent elsewhere.
     pub(crate) fn abandon(&self) {
         if matches!(self.0.0.lock().phase, Phase::Connecting) {
-            self.0.0.die("it was given up for another server");
+            self.0.0.die("connection attempt abandoned for another server");
         }
     }
 
@@ -263,7 +263,7 @@ impl Conn {
             let _ = reply.send(result);
         });
         self.submit(kind, meta, payload, wait, Some(callback));
-        let gone = |_| Err(self.0.0.broken(&End::from("its task ended with the runtime"), true, true));
+        let gone = |_| Err(self.0.0.broken(&End::from("connection task stopped: the runtime shut down"), true, true));
         replied.await.unwrap_or_else(gone)
     }
 }
@@ -346,10 +346,10 @@ impl Shared {
     /// Delivers a response to the oldest pending request.
     fn reply(&self, frame: Frame) -> Result<(), String> {
         let front = self.lock().pending.pop_front();
-        let Some(front) = front else { return Err(format!("a {:?} frame that nobody asked for", frame.kind)) };
+        let Some(front) = front else { return Err(format!("unsolicited {:?} frame", frame.kind)) };
         if !frame.flags.is_reply() || frame.correlation != front.correlation || frame.kind != front.kind {
             let why = format!(
-                "the answer to {:?} number {} was due, {:?} number {} came",
+                "expected {:?} response with correlation id {}, got {:?} with id {}",
                 front.kind, front.correlation, frame.kind, frame.correlation
             );
             // Requeue the request so that it fails with the others when the connection closes.
@@ -374,7 +374,7 @@ async fn drive(shared: Arc<Shared>, delay: Duration) {
     }
     let connecting = timeout(shared.config.connect_timeout, opening::open(&shared.endpoint, &shared.config));
     let opened = tokio::select! {
-        opened = connecting => opened.unwrap_or_else(|_| Err(format!("it took longer than {:?}", shared.config.connect_timeout).into())),
+        opened = connecting => opened.unwrap_or_else(|_| Err(format!("timed out after {:?}", shared.config.connect_timeout).into())),
         () = ended(&shared) => return,
     };
     let Opened { stream, tls, buf } = match opened {
@@ -432,7 +432,7 @@ async fn serve(shared: &Shared, stream: &TcpStream, mut buf: BytesMut) -> Result
             () = shared.wake.notified() => {}
             _ = tick.tick() => {
                 if shared.is_overdue() {
-                    return Err("a request was not answered in time".into());
+                    return Err("request timed out".into());
                 }
             }
         }
@@ -452,7 +452,7 @@ fn read(shared: &Shared, stream: &TcpStream, decoder: Decoder, buf: &mut BytesMu
         Some(tls) => tls.receive(stream, buf),
     };
     match read {
-        Ok(0) => return Err("the other side closed it".into()),
+        Ok(0) => return Err("connection closed by peer".into()),
         Ok(_) => {}
         Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => return Ok(()),
         Err(e) => return Err(format!("reading failed: {e}")),

@@ -71,7 +71,7 @@ pub enum Error {
         effect: Effect,
     },
     /// The operation timed out, including all retries.
-    #[error("{doing}: not done within {after:?}{}", .last.as_ref().map_or_else(String::new, |e| format!("; the last try: {e}")))]
+    #[error("{doing}: timed out after {after:?}{}", .last.as_ref().map_or_else(String::new, |e| format!("; last error: {e}")))]
     Timeout {
         /// The operation that failed.
         doing: String,
@@ -83,7 +83,7 @@ pub enum Error {
         effect: Effect,
     },
     /// The server sent a response that this client version cannot interpret.
-    #[error("{doing}: the answer of {endpoint} makes no sense: {what}")]
+    #[error("{doing}: invalid response from {endpoint}: {what}")]
     Protocol {
         /// The operation that failed.
         doing: String,
@@ -93,7 +93,7 @@ pub enum Error {
         what: String,
     },
     /// A fetched batch is corrupt.
-    #[error("a batch of {topic}-{partition} at offset {offset} cannot be read: {source}")]
+    #[error("corrupt batch in {topic}-{partition} at offset {offset}: {source}")]
     Damaged {
         /// Topic.
         topic: String,
@@ -156,25 +156,25 @@ impl Error {
     pub fn advice(&self) -> &str {
         match self {
             Self::Connect { why, .. } if why.contains("certificate") => {
-                "trust the server's authority: --tls-ca FILE, or `ClientBuilder::tls`"
+                "trust the server's certificate authority: --tls-ca FILE, or `ClientBuilder::tls`"
             }
             Self::Connect { why, .. } if !why.contains("refused") => {
                 "check the address, and whether the server expects TLS: --tls-ca FILE, or `ClientBuilder::tls`"
             }
             Self::Connect { .. } => "is a server running there? start one with `millpond serve`, or see its log",
             Self::Lost { effect: Effect::Unknown, .. } | Self::Timeout { effect: Effect::Unknown, .. } => {
-                "it may have taken effect: look before it is repeated"
+                "it may have taken effect: check before retrying"
             }
-            Self::Lost { .. } => "repeat it",
+            Self::Lost { .. } => "retry the request",
             Self::Refused { advice, .. } => advice,
             Self::Timeout { last: Some(last), .. } => last.advice(),
-            Self::Timeout { .. } => "is the server overloaded? repeat it, or allow more time",
+            Self::Timeout { .. } => "the server may be overloaded: retry, or increase the timeout",
             Self::Protocol { .. } => "use a client and a server of the same version",
-            Self::Damaged { .. } => "fetch it again; if it stays so, check the server with `millpond doctor` and `millpond inspect`",
+            Self::Damaged { .. } => "retry the fetch; if the error persists, check the server with `millpond doctor` and `millpond inspect`",
             Self::NoPosition { .. } => "read from the earliest or the latest offset instead",
             Self::TooLarge { .. } => "make it smaller, or raise the limit",
             Self::Invalid(_) => "correct the request",
-            Self::Closed(_) => "make a new one",
+            Self::Closed(_) => "create a new one",
             Self::Json { .. } => "correct the value or the type",
         }
     }

@@ -91,7 +91,7 @@ impl User {
     /// Starts an exchange and returns it with the client-first message.
     pub(crate) fn begin(&self) -> Result<(Exchange, String), String> {
         let mut random = [0; NONCE_BYTES];
-        SystemRandom::new().fill(&mut random).map_err(|_| "the system has no randomness to give".to_owned())?;
+        SystemRandom::new().fill(&mut random).map_err(|_| "system random number generator failed".to_owned())?;
         Ok(self.begin_with(BASE64_STANDARD.encode(random)))
     }
 
@@ -142,20 +142,20 @@ impl Proven {
     /// Verifies the signature in the server-final message.
     pub(crate) fn check(&self, server_final: &[u8]) -> Result<(), String> {
         let said = text(server_final)?.strip_prefix("v=").and_then(|v| BASE64_STANDARD.decode(v.split(',').next().unwrap_or(v)).ok());
-        let said = said.ok_or("the server's last message of the login is none of SCRAM")?;
+        let said = said.ok_or("malformed SCRAM server-final message")?;
         if said == self.expected.as_ref() {
             Ok(())
         } else {
-            Err("the server does not know the password, so it is not the one that the user belongs to".into())
+            Err("invalid SCRAM server signature: the server does not know the password".into())
         }
     }
 }
 
 fn text(message: &[u8]) -> Result<&str, String> {
     if message.len() > MESSAGE_BYTES_MAX {
-        return Err(format!("the server's message of the login has {} bytes, at most {MESSAGE_BYTES_MAX} are taken", message.len()));
+        return Err(format!("SCRAM server message has {} bytes, the limit is {MESSAGE_BYTES_MAX}", message.len()));
     }
-    std::str::from_utf8(message).map_err(|_| "the server's message of the login is no text".into())
+    std::str::from_utf8(message).map_err(|_| "SCRAM server message is not valid UTF-8".into())
 }
 
 /// Parses `r=...,s=...,i=...`. Trailing optional extensions are ignored.
@@ -163,15 +163,15 @@ fn challenge(said: &str, nonce: &str) -> Result<Challenge, String> {
     let mut parts = said.split(',');
     let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name));
     let (Some(both), Some(salt), Some(iterations)) = (part("r="), part("s="), part("i=")) else {
-        return Err("the server's first message of the login is none of SCRAM".into());
+        return Err("malformed SCRAM server-first message".into());
     };
     if !both.starts_with(nonce) || both.len() == nonce.len() {
-        return Err("the server's nonce does not go on from ours".into());
+        return Err("SCRAM server nonce does not extend the client nonce".into());
     }
-    let salt = BASE64_STANDARD.decode(salt).ok().filter(|salt| !salt.is_empty()).ok_or("the server's salt is no base64")?;
+    let salt = BASE64_STANDARD.decode(salt).ok().filter(|salt| !salt.is_empty()).ok_or("SCRAM salt is empty or not valid base64")?;
     let iterations = iterations.parse().ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)).and_then(NonZeroU32::new);
     let iterations =
-        iterations.ok_or_else(|| format!("the server wants other than {ITERATIONS_MIN} to {ITERATIONS_MAX} iterations of the password"))?;
+        iterations.ok_or_else(|| format!("SCRAM iteration count is not between {ITERATIONS_MIN} and {ITERATIONS_MAX}"))?;
     Ok(Challenge { nonce: both.to_owned(), salt, iterations })
 }
 

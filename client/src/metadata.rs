@@ -60,7 +60,7 @@ impl Cache {
             let near = partitions.iter().map(|(_, _, near)| endpoints.get((*near)? as usize).cloned()).collect();
             let dense = partitions.iter().enumerate().all(|(n, (partition, ..))| *partition == n as u32);
             let Some(owners) = owners.filter(|_| dense) else {
-                tracing::warn!(topic = topic.name, "the server's metadata of this topic make no sense and are ignored");
+                tracing::warn!(topic = topic.name, "ignoring invalid topic metadata from the server");
                 continue;
             };
             let name: Arc<str> = topic.name.as_str().into();

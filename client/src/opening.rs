@@ -35,7 +35,7 @@ pub(crate) async fn open(endpoint: &str, config: &ConnConfig) -> Result<Opened, 
         Some(tls) => {
             let shaken = Session::shake_hands(tls, endpoint, &mut stream).await;
             Some(shaken.map_err(|e| {
-                format!("TLS: {e}; does the server speak it, and has the authority that is trusted signed its certificate?")
+                format!("TLS handshake failed: {e}; check that the server uses TLS and that a trusted CA signed its certificate")
             })?)
         }
     };
@@ -81,7 +81,7 @@ impl Opened {
             return Err(End::refused(frame.message::<Failure>().map_err(|e| e.to_string())?));
         }
         if frame.kind != kind {
-            return Err(format!("a {:?} frame came in answer to {kind:?}", frame.kind).into());
+            return Err(format!("unexpected {:?} frame in response to {kind:?}", frame.kind).into());
         }
         Ok(frame.message().map_err(|e| e.to_string())?)
     }
@@ -97,7 +97,7 @@ impl Opened {
                 Some(tls) => tls.read(&self.stream, &mut self.buf).await,
             };
             if read.map_err(|e| e.to_string())? == 0 {
-                return Err("it was closed before it answered; is it a Millpond server, and does it want TLS?".into());
+                return Err("connection closed during the handshake; is it a Millpond server, and does it require TLS?".into());
             }
         }
     }

@@ -16,7 +16,7 @@ pub enum Position {
     /// A time in milliseconds since 1970.
     ///
     /// For a [`Consumer`](crate::Consumer) it is the position of the first record with this timestamp or a later one, or the end if
-    /// there is none; records behind it may have earlier timestamps. A [`Replay`](crate::Replay) selects records by their timestamps.
+    /// there is none; later records may have earlier timestamps. A [`Replay`](crate::Replay) selects records by their timestamps.
     Time(i64),
 }
 
@@ -40,7 +40,7 @@ impl Client {
     /// Looks up the offsets of positions in partitions of a topic, and returns them in the same order. Records of open transactions count.
     ///
     /// # Errors
-    /// If a partition does not exist, or its leader does not answer in time.
+    /// If a partition does not exist, or its leader does not respond in time.
     pub async fn offsets_at(&self, topic: &str, positions: &[(u32, Position)]) -> Result<Vec<u64>> {
         resolve(self, Isolation::ReadUncommitted, topic, positions).await
     }

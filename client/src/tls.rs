@@ -47,7 +47,7 @@ impl Tls {
             roots.add(root.map_err(|e| bad(e.to_string()))?).map_err(|e| bad(e.to_string()))?;
         }
         if roots.is_empty() {
-            return Err(bad("there is no certificate in it".into()));
+            return Err(bad("no certificate found in the file".into()));
         }
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
         let config = config.map_err(|e| bad(e.to_string()))?.with_root_certificates(roots);
@@ -106,7 +106,7 @@ impl Session {
             }
             session.received.reserve(RECEIVE_BYTES);
             if session.received.is_empty() && stream.read_buf(&mut session.received).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it was closed in the middle of the TLS handshake"));
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the TLS handshake"));
             }
             if let Err(error) = session.hear() {
                 let mut alert = Vec::new();

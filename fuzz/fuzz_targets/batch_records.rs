@@ -52,7 +52,7 @@ fn validate(batch: &[u8]) -> Option<Validated> {
 fuzz_target!(|data: &[u8]| {
     let [codec, count, body @ ..] = data else { return };
     let batch = batch(codec % 5, *count, body);
-    check(&batch).expect("made to be sound");
+    check(&batch).expect("valid by construction");
     let (validated, all) = (validate(&batch), read(&batch));
     if let Some(validated) = validated {
         // An accepted batch is readable, and its header matches its records.
@@ -75,7 +75,7 @@ fuzz_target!(|data: &[u8]| {
         None => assert_eq!(kept.len(), all.len()),
         Some(filtered) => {
             let filtered = filtered.freeze();
-            let header = check(&filtered).expect("what we build is sound");
+            let header = check(&filtered).expect("a filtered batch is valid");
             assert_eq!(header.delete_horizon().is_some(), kept.iter().any(Record::is_tombstone));
             let limits = DecompressLimits::bytes(LIMITS.bytes_max * 2);
             let again: Vec<Record> = records(&filtered, limits).expect("sound").map(|r| r.expect("sound")).collect();

@@ -105,7 +105,7 @@ fn look(frame: &Frame) {
 /// Wraps arbitrary bytes in a frame with valid lengths, which the fuzzer rarely finds.
 fn framed(data: &[u8]) -> Vec<u8> {
     let [kind, flags, rest @ ..] = data else { return Vec::new() };
-    assert!(Kind::try_from(i32::from(KINDS)).is_err(), "there is a kind that no frame here has");
+    assert!(Kind::try_from(i32::from(KINDS)).is_err(), "KINDS does not cover all frame kinds");
     let payload = rest.first().map_or(0, |n| usize::from(*n) % (rest.len() + 1));
     let mut out = Vec::new();
     out.put_u32_le((HEAD_BYTES - 4 + rest.len()) as u32);
@@ -121,7 +121,7 @@ fuzz_target!(|data: &[u8]| {
     let Some((cut, stream)) = data.split_first() else { return };
     for stream in [stream.to_vec(), [framed(stream), framed(stream)].concat()] {
         let whole = frames(&stream, stream.len());
-        assert_eq!(frames(&stream, usize::from(*cut)), whole, "it depends on how the bytes come");
+        assert_eq!(frames(&stream, usize::from(*cut)), whole, "decoding depends on the chunk size");
         whole.0.iter().for_each(look);
     }
 });

@@ -180,7 +180,7 @@ fn run(files: Vec<Vec<u8>>) {
             sim.restart(NODE);
             match sim.block_on(NODE, live) {
                 Ok(Ok((again, _))) => assert_eq!(again, after),
-                Ok(Err(error)) => panic!("it opened once, and then it did not: {error}"),
+                Ok(Err(error)) => panic!("the log opened once but failed to reopen: {error}"),
                 Err(_) => assert!(sim.halted(NODE).is_some()),
             }
         }

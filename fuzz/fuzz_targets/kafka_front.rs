@@ -3,13 +3,13 @@
 //! An input is a sequence of steps. The first byte of a step selects the connection (bit 0) and the action (bits 1 to 3):
 //!
 //! ```text
-//!   0  | key | version | len u16 | body |            a request; what stands before the body is right
+//!   0  | key | version | len u16 | body |            a request with a valid header
 //!   1  | key | version | len u16 | body |            the same, one byte at a time
-//!   2  | version | acks | len u16 | batch |          batches for topic `t`, of which lengths, magic and checksum are put right
-//!   3  | lie | key | version | len u16 | body |      a request whose length lies
-//!   4  | len u16 | bytes |                           bytes as they are
+//!   2  | version | acks | len u16 | batch |          produce to `t`; valid length, magic, CRC
+//!   3  | lie | key | version | len u16 | body |      a request with a wrong length
+//!   4  | len u16 | bytes |                           raw bytes
 //!   5  | n |                                         n × 50 ms pass
-//!   6                                                the connection is closed, the next step on it opens another one
+//!   6                                                close; the next step reconnects
 //!   7  | key | version | len u16 | body |            as 0
 //! ```
 //!

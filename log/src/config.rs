@@ -91,13 +91,13 @@ impl LogConfig {
             return refuse(format!("journal_files_max {} must be at least 3", self.journal_files_max));
         }
         if self.flush_bytes_max < BLOCK_BYTES || self.flush_bytes_max as u64 > self.journal_file_bytes / 4 {
-            return refuse(format!("flush_bytes_max {} must lie between a block and a quarter of a journal file", self.flush_bytes_max));
+            return refuse(format!("commit_bytes_max {} must be between one block and a quarter of a journal file", self.flush_bytes_max));
         }
         if self.unsynced_bytes_max < self.flush_bytes_max || self.tail_bytes_max < self.unsynced_bytes_max {
-            return refuse("flush_bytes_max <= unsynced_bytes_max <= tail_bytes_max must hold".into());
+            return refuse("commit_bytes_max <= unsynced_bytes_max <= tail_bytes_max must hold".into());
         }
         if self.settle_bytes > self.tail_bytes_max / 2 || self.settle_run_bytes_max == 0 {
-            return refuse("settle_bytes must be at most half of tail_bytes_max, and settle_run_bytes_max not zero".into());
+            return refuse("flush_threshold_bytes must be at most half of tail_bytes_max, and flush_run_bytes_max not zero".into());
         }
         if !self.trash_step_bytes.is_multiple_of(block) || self.trash_step_bytes == 0 {
             return refuse(format!("trash_step_bytes {} must be whole blocks, at least one", self.trash_step_bytes));

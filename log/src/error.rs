@@ -11,7 +11,7 @@ pub type Result<T, E = LogError> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum LogError {
     /// The group is not in this log directory.
-    #[error("group {group} does not live in this journal")]
+    #[error("group {group} not found in this log directory")]
     UnknownGroup {
         /// The group asked for.
         group: GroupId,
@@ -79,7 +79,7 @@ pub enum LogError {
         reserve: u64,
     },
     /// Tail memory or journal space is exhausted until a flush frees some.
-    #[error("no room in the {what} for the moment: {used} of {bound} bytes in use")]
+    #[error("the {what} is temporarily full: {used} of {bound} bytes in use")]
     Full {
         /// "tail" or "journal".
         what: &'static str,
@@ -89,7 +89,7 @@ pub enum LogError {
         bound: u64,
     },
     /// A group of this number was dropped, and its files are still being deleted.
-    #[error("what was here of group {group} is still being deleted")]
+    #[error("files of dropped group {group} are still being deleted")]
     Dropping {
         /// The group.
         group: GroupId,
@@ -115,7 +115,7 @@ pub enum LogError {
         what: String,
     },
     /// A replica's segments are known or suspected to be corrupt. Other replicas have the data.
-    #[error("the replica of group {group} here is damaged: {what}")]
+    #[error("the local replica of group {group} is damaged: {what}")]
     Damaged {
         /// The group.
         group: GroupId,
@@ -123,7 +123,7 @@ pub enum LogError {
         what: String,
     },
     /// The file or log directory belongs to another node or core, or has a newer format.
-    #[error("{} is not ours: {what}", file.display())]
+    #[error("{} has an unexpected owner or format: {what}", file.display())]
     Foreign {
         /// The file.
         file: PathBuf,
@@ -153,7 +153,7 @@ impl LogError {
     pub fn advice(&self) -> &'static str {
         match self {
             Self::UnknownGroup { .. } => "refresh the metadata: the partition was deleted or lives elsewhere",
-            Self::GroupExists { .. } => "ask for a fresh group id",
+            Self::GroupExists { .. } => "use a new group id",
             Self::OffsetOutOfRange { .. } => "seek to an offset inside the range, or to the earliest or latest",
             Self::OutOfOrderSequence { .. } => {
                 "the producer lost a batch or sends out of order: resend from the expected sequence, or start a new producer"
@@ -165,13 +165,13 @@ impl LogError {
                 "enlarge the file system of the data directory, or remove other files from it; writes resume by themselves"
             }
             Self::Dropping { .. } => "retry after a short wait",
-            Self::Full { .. } => "retry after a short wait; if it lasts, the disk is slower than the producers",
+            Self::Full { .. } => "retry after a short wait; if it persists, the disk is slower than the producers",
             Self::Replica { .. } => "report this as a bug, with the log of the node",
             Self::Corrupt { .. } => {
                 "do not delete anything: run `millpond inspect` on the file, and restore it from a copy if there is one"
             }
             Self::Damaged { .. } => {
-                "retry: another replica takes over, and this one is made anew; `millpond cluster health` names partitions that wait for that"
+                "retry: another replica takes over and this one is rebuilt; `millpond cluster health` lists partitions awaiting a rebuild"
             }
             Self::Foreign { .. } => "check that the data directory belongs to this node and this version of millpond",
             Self::Config { .. } => "fix the settings that the message names",

@@ -1,7 +1,7 @@
 //! In-memory state of one group. No I/O: both `Log` and recovery apply appends, control frames and syncs here, so they reach the same state.
 //!
 //! ```text
-//!   offsets   start_offset ......... settled.next_offset ......... synced_offset ......... end_offset
+//!   offsets   start_offset ......... flushed.next_offset ......... synced_offset ......... end_offset
 //!             | in segments, perhaps cached | in the tail, readable      | in the tail, not yet   |
 //! ```
 
@@ -119,7 +119,7 @@ impl Group {
     /// Converts an unreplicated group to a replica; its entries become committed in `TERM`. Fails if it is already a replica.
     pub fn replicate(&mut self, members: Bytes) -> Result<(), FormatError> {
         if self.replica.is_some() {
-            return Err(FormatError::Shape { what: format!("group {} becomes a replica twice", self.id) });
+            return Err(FormatError::Shape { what: format!("group {} is already a replica", self.id) });
         }
         self.replica = Some(Box::new(Replica::after_alone(members, TERM, self.last_index, self.end_offset)));
         Ok(())
@@ -152,7 +152,7 @@ impl Group {
 
     /// Validates a change of the hard state.
     pub fn check_hard(&self, hard: &HardState) -> Result<(), String> {
-        let Some(replica) = &self.replica else { return Err("is no replica".into()) };
+        let Some(replica) = &self.replica else { return Err("is not a replica".into()) };
         let before = replica.hard;
         if hard.term < before.term || (hard.term == before.term && before.vote != 0 && hard.vote != before.vote) {
             return Err(format!("voted for {} in term {}, and now for {} in term {}", before.vote, before.term, hard.vote, hard.term));
@@ -183,13 +183,13 @@ impl Group {
     pub fn apply_truncation(&mut self, gone: &Truncation) -> Result<Moved, FormatError> {
         let id = self.id;
         let wrong = |what: String| Err(FormatError::Shape { what: format!("group {id} truncated to entry {}: {what}", gone.last_index) });
-        let Some(replica) = &mut self.replica else { return wrong("it is no replica".into()) };
+        let Some(replica) = &mut self.replica else { return wrong("not a replica".into()) };
         if gone.last_index >= self.last_index || gone.end_offset > self.end_offset {
             return wrong(format!("it ends with {} at offset {}", self.last_index, self.end_offset));
         }
         let lasts = self.settled.index.max(replica.hard.commit).max(replica.committed);
         if gone.last_index < lasts || gone.end_offset < self.settled.next_offset {
-            return wrong(format!("entries up to {lasts} are committed, and settled up to offset {}", self.settled.next_offset));
+            return wrong(format!("entries up to {lasts} are committed, and flushed up to offset {}", self.settled.next_offset));
         }
         // Check the frame's end offset against the entry in memory.
         let ends = self.tail.entry(gone.last_index).map_or(gone.end_offset, |last| last.next_offset);
@@ -248,7 +248,7 @@ impl Group {
         if !inside || settled.index < self.settled.index || settled.index > self.last_index || settled.next_offset > self.end_offset {
             return Err(FormatError::Shape {
                 what: format!(
-                    "group {} trimmed to {start} and settled up to {}, outside {}..={}",
+                    "group {} trimmed to {start} and flushed up to {}, outside {}..={}",
                     self.id, settled.next_offset, self.start_offset, self.end_offset
                 ),
             });
@@ -269,7 +269,7 @@ impl Group {
     pub fn apply_install(&mut self, new: Self) -> Result<Moved, FormatError> {
         let id = self.id;
         let wrong = |what: String| Err(FormatError::Shape { what: format!("group {id} as of entry {}: {what}", new.last_index) });
-        let (Some(before), Some(after)) = (&self.replica, &new.replica) else { return wrong("it is no replica".into()) };
+        let (Some(before), Some(after)) = (&self.replica, &new.replica) else { return wrong("not a replica".into()) };
         let (index, end) = (new.last_index, new.end_offset);
         if after.installs != before.installs.wrapping_add(1) {
             return wrong(format!("snapshot {} follows {}", after.installs, before.installs));
@@ -282,7 +282,7 @@ impl Group {
             || after.terms.last() != Some(new.settled.term)
             || after.members.index > index
         {
-            return wrong("not all of it is settled and committed".into());
+            return wrong("the snapshot is not fully flushed and committed".into());
         }
         let (old, hard) = (before.hard, after.hard);
         if hard.term < old.term || (hard.term == old.term && hard.vote != old.vote) || hard.term < new.settled.term {
@@ -318,7 +318,7 @@ impl Group {
         if !follows || settled.index > self.last_index || settled.next_offset > self.end_offset {
             return Err(FormatError::Shape {
                 what: format!(
-                    "group {} settled up to entry {}, which lies outside {}..={}",
+                    "group {} flushed up to entry {}, which lies outside {}..={}",
                     self.id, settled.index, self.settled.index, self.last_index
                 ),
             });
@@ -360,13 +360,13 @@ impl Group {
         let wrong = if self.start_offset > self.end_offset {
             "starts after its end"
         } else if self.settled.index > self.last_index || self.settled.next_offset > self.end_offset {
-            "is settled past its end"
+            "is flushed past its end"
         } else if self.replica.as_ref().is_some_and(|replica| replica.hard.commit > self.last_index) {
             "is committed past its end"
         } else if self.replica.as_ref().is_some_and(|replica| replica.terms.begins() > self.last_index) {
             "has terms of entries past its end"
         } else if self.end_offset.0 > bound || self.last_index.0 > bound {
-            "is longer than any can be"
+            "exceeds the maximum offset or index"
         } else {
             return Ok(());
         };
@@ -375,11 +375,11 @@ impl Group {
 
     /// Asserts the invariants.
     pub fn check(&self) {
-        self.sound().expect("what the disk says was checked when it was read, so this is our own mistake");
+        self.sound().expect("group state was validated during recovery and must stay valid");
         assert!(self.synced_index <= self.last_index && self.synced_offset <= self.end_offset, "group {} synced past its end", self.id);
         if let Some(replica) = &self.replica {
             let (settled, committed) = (self.settled.index, replica.committed);
-            assert!(settled <= committed && committed <= self.last_index, "group {}: {settled} settled, {committed} committed", self.id);
+            assert!(settled <= committed && committed <= self.last_index, "group {}: {settled} flushed, {committed} committed", self.id);
             assert!(replica.committed_offset <= self.end_offset, "group {} is committed past its end", self.id);
             assert!(self.last_index.0 == 0 || replica.terms.last().is_some(), "group {} has entries without terms", self.id);
         }

@@ -217,7 +217,7 @@ impl Groups {
     /// If the truncation was not computed from the group's current state.
     pub fn truncate(&mut self, id: GroupId, gone: &Truncation, file: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let moved = group.apply_truncation(gone).expect("the group itself has said what becomes of it");
+        let moved = group.apply_truncation(gone).expect("the truncation was computed from this group");
         *self.held.entry(file).or_default() += 1;
         self.account(moved);
         self.refile(id);
@@ -229,7 +229,7 @@ impl Groups {
     /// If `new` is not a valid successor of the group's state.
     pub fn install(&mut self, id: GroupId, new: Group, file: Option<u64>) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let moved = group.apply_install(new).expect("it was made from what the group is");
+        let moved = group.apply_install(new).expect("the new state was derived from this group");
         if let Some(file) = file {
             *self.held.entry(file).or_default() += 1;
         }
@@ -321,7 +321,7 @@ impl Groups {
     /// Returns a group that is due for retention and clears its deadline.
     pub fn next_retention(&mut self, now_ms: i64) -> Option<GroupId> {
         let id = self.retention.due(now_ms)?;
-        let group = self.groups.get_mut(&id).expect("the deadline of a group goes with it");
+        let group = self.groups.get_mut(&id).expect("a deadline is removed with its group");
         self.retention.set(id, &mut group.retain_at_ms, NEVER);
         Some(id)
     }
@@ -336,7 +336,7 @@ impl Groups {
     /// Returns a group that is due for compaction and clears its deadline.
     pub fn next_compaction(&mut self, now_ms: i64) -> Option<GroupId> {
         let id = self.compaction.due(now_ms)?;
-        let group = self.groups.get_mut(&id).expect("the deadline of a group goes with it");
+        let group = self.groups.get_mut(&id).expect("a deadline is removed with its group");
         self.compaction.set(id, &mut group.compact_at_ms, NEVER);
         Some(id)
     }
@@ -391,17 +391,17 @@ impl Groups {
     /// Asserts the invariants.
     pub fn check(&self) {
         let sum = |f: fn(&Group) -> usize| self.iter().map(f).sum::<usize>();
-        assert!(sum(|g| g.tail.unsettled_bytes()) == self.unsettled_bytes, "unsettled bytes are miscounted");
+        assert!(sum(|g| g.tail.unsettled_bytes()) == self.unsettled_bytes, "unflushed bytes are miscounted");
         assert!(sum(|g| g.tail.cached_bytes()) == self.cached_bytes, "cached bytes are miscounted");
         assert!(self.needed.len() == self.needed_of.len(), "the two lists of needed files differ");
-        assert!(self.compaction.len() == self.iter().filter(|g| g.compact_at_ms != NEVER).count(), "deadlines of groups that have none");
-        assert!(self.retention.len() == self.iter().filter(|g| g.retain_at_ms != NEVER).count(), "deadlines of groups that have none");
+        assert!(self.compaction.len() == self.iter().filter(|g| g.compact_at_ms != NEVER).count(), "compaction deadlines do not match the groups");
+        assert!(self.retention.len() == self.iter().filter(|g| g.retain_at_ms != NEVER).count(), "retention deadlines do not match the groups");
         for group in self.iter() {
             group.check();
             let needed = self.needed_of.get(&group.id).copied();
             assert!(
                 needed == group.tail.needed_file(),
-                "group {} needs file {:?}, {needed:?} is noted",
+                "group {} needs file {:?}, {needed:?} is recorded",
                 group.id,
                 group.tail.needed_file()
             );

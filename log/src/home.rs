@@ -237,7 +237,7 @@ impl<R: Rt> Home<R> {
         let segment = settled.segment.map_or(settled.next_offset, |s| s.base_offset);
         self.note(Class::Relief, FrameKind::Settled, group, &payload, Some(Then::Settled(group, settled.index, segment)))?;
         if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            g.apply_settled(settled).expect("the settled entries were taken from the group's own tail");
+            g.apply_settled(settled).expect("the flushed entries were taken from the group's own tail");
         }
         Ok(true)
     }
@@ -253,7 +253,7 @@ impl<R: Rt> Home<R> {
         let then = Then::Settled(group, settled.index, segment.base_offset);
         let lsn = self.note(Class::Relief, FrameKind::Settled, group, &payload, Some(then))?;
         if let Some(g) = self.groups.borrow_mut().get_mut(group) {
-            g.apply_settled(settled).expect("nothing has changed since it was looked at just now");
+            g.apply_settled(settled).expect("the flush position was just checked");
         }
         Ok(Some(lsn))
     }
@@ -297,7 +297,7 @@ impl<R: Rt> Home<R> {
             tracing::warn!(dir = %self.dir.display(), free = space.free, reserve, "the disk is full: appends are refused");
         }
         if was_low && !low {
-            tracing::info!(dir = %self.dir.display(), free = space.free, "the disk has room again");
+            tracing::info!(dir = %self.dir.display(), free = space.free, "disk space is available again");
             self.journal.files.notify_one();
             self.settle.notify_one();
             self.room_changed();

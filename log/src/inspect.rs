@@ -28,7 +28,7 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
         return segment::inspect::describe(bytes, entries_too);
     }
     if !bytes.is_empty() && bytes.iter().all(|byte| *byte == 0) {
-        return format!("{} bytes of zeros: a file made ready for the journal\n", bytes.len());
+        return format!("{} bytes of zeros: a preallocated journal file\n", bytes.len());
     }
     format!("{} bytes, not one of our files: they begin with {:02x?}\n", bytes.len(), &bytes[..bytes.len().min(8)])
 }
@@ -44,7 +44,7 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
     };
     let _ = writeln!(
         out,
-        "journal file {} of home {}, node {}, cluster {:016x}: {} bytes, life {:016x}",
+        "journal file {} of log directory {}, node {}, cluster {:016x}: {} bytes, nonce {:016x}",
         file.file_seq, file.home, file.node_id, file.cluster_id, file.file_len, file.nonce
     );
     let mut position = FIRST_FLUSH as usize;
@@ -53,7 +53,7 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
     while position + FLUSH_HEADER_BYTES <= bytes.len() {
         let Some((header, crc)) = FlushHeader::decode(&bytes[position..]).ok().filter(|(h, _)| h.belongs(&file, position as u64)) else {
             if sector::head_is_rotten(file.nonce, position as u64, &bytes[position..bytes.len().min(position + BLOCK_BYTES)]) {
-                let _ = writeln!(out, "DAMAGED at byte {position}: the header of a flush was written, and is not what was written");
+                let _ = writeln!(out, "DAMAGED at byte {position}: corrupt commit header");
             }
             skipped.get_or_insert(position);
             position += BLOCK_BYTES;
@@ -66,12 +66,12 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
             Some(from) => {
                 let _ = writeln!(
                     out,
-                    "DAMAGED at byte {from}: flush {} at byte {position} proves that something was synced here",
+                    "DAMAGED at byte {from}: commit {} at byte {position} proves that something was synced here",
                     header.flush_seq
                 );
             }
             None if !follows => {
-                let _ = writeln!(out, "DAMAGED at byte {position}: flush {} does not follow the one before", header.flush_seq);
+                let _ = writeln!(out, "DAMAGED at byte {position}: commit {} does not follow the one before", header.flush_seq);
             }
             None => {}
         }
@@ -79,24 +79,24 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
         last = Some((header, crc));
     }
     let end = skipped.unwrap_or(position);
-    let _ = writeln!(out, "ends at byte {end}; behind it are zeros, old bytes of an earlier life, or a flush that was never synced");
+    let _ = writeln!(out, "ends at byte {end}; the rest is zeros, stale data from before recycling, or an unsynced commit");
     out
 }
 
 /// Describes one commit and returns the number of bytes to advance.
 fn describe_flush(out: &mut String, header: &FlushHeader, bytes: &[u8], entries_too: bool) -> usize {
     let what = if header.frames == 0 {
-        "mark of the flush before".to_owned()
+        "sync marker for the previous commit".to_owned()
     } else {
         format!("{} frames, {} bytes", header.frames, header.body_len)
     };
-    let _ = writeln!(out, "byte {:>10}  flush {:>8}  {what}", header.position, header.flush_seq);
+    let _ = writeln!(out, "byte {:>10}  commit {:>8}  {what}", header.position, header.flush_seq);
     let len = header.disk_len() as usize;
     let mut body = Vec::new();
     let fault = match read_body(header, bytes, &mut body) {
         Ok(()) => None,
         Err(Fault::Torn { position }) => Some((position, "a sector was never written; torn if nothing valid follows".to_owned())),
-        Err(Fault::Rotten { position }) => Some((position, "a sector was written, and is not what was written".to_owned())),
+        Err(Fault::Rotten { position }) => Some((position, "corrupt sector".to_owned())),
         Err(Fault::Senseless(error)) => Some((header.position, error.to_string())),
     };
     if let Some((position, what)) = fault {

@@ -1,7 +1,7 @@
 //! The journal of a core: one write-ahead log for all its groups.
 //!
 //! ```text
-//!   append -> open gather -> sealed gathers -> writer: one write, one sync -> callbacks, waiters
+//!   append -> open batch  -> sealed batches -> writer: one write, one sync -> callbacks, waiters
 //!             (fills up)     (in order)        (one at a time)
 //! ```
 //!
@@ -161,7 +161,7 @@ impl<R: Rt> State<R> {
 
     /// Switches to the next prepared file and starts it with the checkpoint.
     fn roll(&mut self, checkpoint: Vec<(FrameHead, Vec<u8>)>, config: &LogConfig) {
-        let file = self.prepared.pop_front().expect("the layout said that a file is prepared");
+        let file = self.prepared.pop_front().expect("the layout found a prepared file");
         self.file_seq = file.header.file_seq;
         self.file_len = file.header.file_len;
         self.position = FIRST_FLUSH;
@@ -187,7 +187,7 @@ impl<R: Rt> State<R> {
 
     fn put_frame(&mut self, head: &FrameHead, payload: &[u8], lsn: Lsn) {
         let need = FRAME_HEAD_BYTES + payload.len();
-        let open = self.open.as_mut().expect("room was made, so a gather is open");
+        let open = self.open.as_mut().expect("space was reserved, so a batch is open");
         let total = flush_disk_len(open.body_len() + need) as usize;
         if total > open.capacity() {
             let live = self.live.back().expect("a journal has a live file from the moment it is opened");
@@ -239,7 +239,7 @@ impl<R: Rt> Journal<R> {
                 state.seal();
                 state.roll(frames, &self.config);
                 self.files.notify_one();
-                let open = state.open.as_ref().expect("a checkpoint ends with an open gather");
+                let open = state.open.as_ref().expect("a checkpoint ends with an open batch");
                 if open.disk_len_with(payload_len) > self.config.flush_bytes_max as u64 {
                     state.seal();
                     state.begin(need, &self.config);

@@ -253,7 +253,7 @@ impl<R: Rt> Log<R> {
             let groups = home.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if g.replica.is_some() {
-                return Err(LogError::Replica { group, what: "an append past Raft".into() });
+                return Err(LogError::Replica { group, what: "direct append to a replica bypasses Raft".into() });
             }
             if let Some(base_offset) = g.producers.check(header, home.arrival_ms(now_ms), g.config.producer_expiry_ms)? {
                 let mut state = home.journal.state.borrow_mut();
@@ -284,7 +284,7 @@ impl<R: Rt> Log<R> {
         let config = self.home.config();
         let max = config.entry_bytes_max();
         if len > max {
-            return Err(LogError::BadBatch { what: format!("{len} bytes, the journal takes {max}") });
+            return Err(LogError::BadBatch { what: format!("{len} bytes exceed the journal's limit of {max}") });
         }
         let used = self.home.groups.borrow().unsettled_bytes();
         let state = self.home.journal.state.borrow();
@@ -302,7 +302,7 @@ impl<R: Rt> Log<R> {
         }
         if state.unsynced_bytes > config.unsynced_bytes_max {
             let (used, bound) = (state.unsynced_bytes as u64, config.unsynced_bytes_max as u64);
-            return Err(LogError::Full { what: "queue for the disk", used, bound });
+            return Err(LogError::Full { what: "disk write queue", used, bound });
         }
         Ok(())
     }

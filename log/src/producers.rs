@@ -163,7 +163,7 @@ impl Producers {
         match (self.open.len(), self.aborted.len()) {
             (open, _) if open >= OPEN_MAX => full("table of open transactions", open, OPEN_MAX),
             (_, aborted) if aborted >= ABORTED_MAX => {
-                full("table of transactions that were given up and are retained", aborted, ABORTED_MAX)
+                full("table of aborted transactions", aborted, ABORTED_MAX)
             }
             _ => Ok(()),
         }
@@ -335,9 +335,9 @@ impl Producers {
     /// Appends the bytes that [`Producers::decode`] reads.
     ///
     /// ```text
-    ///   | n u32 | n × ( id i64 | epoch i16 | last seen i64 | begun i32 | w u8 | w × ( first i32 | last i32 | base offset u64 ) | transactions ) | given up |
+    ///   | n u32 | n × ( id i64 | epoch i16 | last seen i64 | begun i32 | w u8 | w × ( first i32 | last i32 | base offset u64 ) | transactions ) | aborted |
     ///   transactions, if w has its highest bit set    | open u64 (u64::MAX none) | ended i32 |
-    ///   given up, if n has its highest bit set        | n u32 | n × ( id i64 | first u64 | marker u64 ) |
+    ///   aborted, if n has its highest bit set         | n u32 | n × ( id i64 | first u64 | marker u64 ) |
     /// ```
     pub fn encode(&self, out: &mut Vec<u8>) {
         let follow = if self.aborted.is_empty() { 0 } else { ABORTED_FOLLOW };
@@ -376,12 +376,12 @@ impl Producers {
         }
         let aborted = if follow { r.u32()? as usize } else { 0 };
         if follow && !(1..=ABORTED_MAX + OPEN_MAX).contains(&aborted) {
-            return shape(format!("{aborted} transactions that were given up"));
+            return shape(format!("invalid count of aborted transactions: {aborted}"));
         }
         for _ in 0..aborted {
             let aborted = Aborted { producer_id: r.i64()?, first: Offset(r.u64()?), marker: Offset(r.u64()?) };
             if aborted.first >= aborted.marker || producers.aborted.back().is_some_and(|last| last.marker >= aborted.marker) {
-                return shape(format!("a transaction of producer {} from {} to {}", aborted.producer_id, aborted.first, aborted.marker));
+                return shape(format!("invalid aborted transaction of producer {} from {} to {}", aborted.producer_id, aborted.first, aborted.marker));
             }
             producers.aborted.push_back(aborted);
         }
@@ -392,8 +392,8 @@ impl Producers {
     pub fn check_invariants(&self) {
         assert!(self.by_id.len() <= PRODUCERS_MAX, "{} producers are remembered", self.by_id.len());
         let open: BTreeSet<(Offset, i64)> = self.by_id.iter().filter_map(|(id, state)| Some((state.open?, *id))).collect();
-        assert_eq!(open, self.open, "what is open is what producers have open");
-        assert!(self.aborted.iter().zip(self.aborted.iter().skip(1)).all(|(a, b)| a.marker < b.marker), "markers follow one another");
+        assert_eq!(open, self.open, "the open transaction index matches the producers");
+        assert!(self.aborted.iter().zip(self.aborted.iter().skip(1)).all(|(a, b)| a.marker < b.marker), "aborted transactions are in marker order");
         for (id, state) in &self.by_id {
             assert_eq!(state.check(), Ok(()), "producer {id}");
         }
@@ -445,7 +445,7 @@ impl State {
         let (open, ended) =
             if follow { (Some(r.u64()?).filter(|first| *first != NOT_OPEN).map(Offset), r.u32()? as i32) } else { (None, 0) };
         if follow && open.is_none() && ended == 0 {
-            return Err(shape(format!("producer {id} with transactions, and none of them")));
+            return Err(shape(format!("producer {id} has the transaction flag but no transaction state")));
         }
         let state = Self { epoch, last_seen_ms, begun, window, open, ended };
         state.check().map_err(|what| shape(format!("producer {id} {what}")))?;
@@ -455,17 +455,17 @@ impl State {
     /// Checks the invariants of one producer.
     fn check(&self) -> Result<(), &'static str> {
         if self.window.len() > WINDOW || self.ended < 0 || (self.window.is_empty() && (self.ended == 0 || self.open.is_some())) {
-            return Err("remembers no batch, or too many");
+            return Err("has no batches, or too many");
         }
         if self.begun < 0 || self.window.iter().any(|seen| seen.first_sequence < 0 || seen.last_sequence < 0) {
-            return Err("remembers a negative sequence");
+            return Err("has a negative sequence");
         }
         for (a, b) in self.window.iter().zip(self.window.iter().skip(1)) {
             if advance(a.last_sequence, 1) != b.first_sequence {
-                return Err("remembers batches with a gap between them");
+                return Err("has a sequence gap between batches");
             }
             if a.base_offset >= b.base_offset {
-                return Err("remembers offsets that go back");
+                return Err("has non-increasing offsets");
             }
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Raft state of a replicated group. No I/O.
 //!
 //! ```text
-//!   indexes   settled <= committed <= last, and of these the synced ones are on stable media
-//!             | for good           | may be replaced by entries of another leader |
+//!   indexes   flushed <= committed <= last, and of these the synced ones are on stable media
+//!             | final              | may be replaced by entries of another leader |
 //! ```
 //!
 //! A new leader may truncate and replace uncommitted entries. Only committed entries are therefore readable or flushed. Each entry keeps an undo record of its side effects (end offset, producer state) until it commits.
@@ -81,7 +81,7 @@ impl Terms {
         match self.0.back() {
             Some((_, last)) if *last == term => {}
             last => {
-                assert!(last.is_none_or(|(first, last)| *first < index && *last < term), "terms go back");
+                assert!(last.is_none_or(|(first, last)| *first < index && *last < term), "terms must not decrease");
                 self.0.push_back((index, term));
             }
         }
@@ -151,7 +151,7 @@ impl Terms {
             }
             terms.0.push_back((first, term));
         }
-        if n > TERMS_MAX { Err(FormatError::Shape { what: format!("{n} changes of term") }) } else { Ok(terms) }
+        if n > TERMS_MAX { Err(FormatError::Shape { what: format!("too many term changes: {n}") }) } else { Ok(terms) }
     }
 }
 
@@ -201,7 +201,7 @@ impl Truncation {
             let state = match r.u8()? {
                 0 => None,
                 1 => Some(State::decode(id, r)?),
-                other => return Err(FormatError::Shape { what: format!("producer {id} is there or not: {other}") }),
+                other => return Err(FormatError::Shape { what: format!("producer {id} has invalid presence flag {other}") }),
             };
             producers.push((id, state));
         }
@@ -309,7 +309,7 @@ impl Replica {
             this.installs = r.u32()?;
             if this.installs == 0 || r.left() > 0 {
                 return Err(FormatError::Shape {
-                    what: format!("{} snapshots installed, and {} bytes behind the end", this.installs, r.left()),
+                    what: format!("invalid replica state: {} snapshots installed, {} trailing bytes", this.installs, r.left()),
                 });
             }
         }

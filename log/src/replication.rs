@@ -59,14 +59,14 @@ impl<R: Rt> Log<R> {
             let groups = self.home.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if g.replica.is_some() {
-                return Err(LogError::Replica { group, what: "it is a replica already".into() });
+                return Err(LogError::Replica { group, what: "already a replica".into() });
             }
         }
         let mut payload = Vec::with_capacity(64);
         Members { index: Index(0), bytes: members.clone() }.encode(&mut payload);
         let lsn = self.home.note(Class::Note, FrameKind::Replicate, group, &payload, None)?;
         if let Some(g) = self.home.groups.borrow_mut().get_mut(group) {
-            g.replicate(members).expect("it was looked at just now, and nothing was awaited since");
+            g.replicate(members).expect("checked above, with no await in between");
         }
         Ok(lsn)
     }
@@ -179,7 +179,7 @@ impl<R: Rt> Log<R> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let refuse = |what: String| LogError::Replica { group, what: format!("entry {} in term {}: {what}", entry.index, entry.term) };
-        let Some(replica) = &g.replica else { return Err(refuse("the group is alone".into())) };
+        let Some(replica) = &g.replica else { return Err(refuse("the group is unreplicated".into())) };
         if entry.index <= replica.committed || entry.index > g.last_index.next() {
             return Err(refuse(format!("the log is committed up to {} and ends with {}", replica.committed, g.last_index)));
         }
@@ -212,7 +212,7 @@ impl<R: Rt> Log<R> {
                 return Ok(());
             }
             let gone = g.replica.as_ref().and_then(|replica| replica.truncation(index)).zip(g.tail.needed_file());
-            gone.ok_or_else(|| LogError::Replica { group, what: format!("entries behind {index} cannot go") })?
+            gone.ok_or_else(|| LogError::Replica { group, what: format!("entries after {index} cannot be truncated") })?
         };
         let mut payload = Vec::with_capacity(64);
         gone.encode(&mut payload);
@@ -243,7 +243,7 @@ impl<R: Rt> Log<R> {
     /// Records the group membership.
     pub fn set_members(&self, group: GroupId, members: Members) -> Result<Lsn> {
         if !self.is_replica(group) {
-            return Err(LogError::Replica { group, what: "it has no members: it is alone, or not here".into() });
+            return Err(LogError::Replica { group, what: "cannot set the members of an unreplicated or unknown group".into() });
         }
         let members = Members { bytes: check_members(group, members.bytes)?, ..members };
         let mut payload = Vec::with_capacity(64);
@@ -267,7 +267,7 @@ impl<R: Rt> Log<R> {
 
 fn check_members(group: GroupId, members: Bytes) -> Result<Bytes> {
     if members.len() > MEMBERS_BYTES_MAX {
-        return Err(LogError::Replica { group, what: format!("members in {} bytes, at most {MEMBERS_BYTES_MAX} are kept", members.len()) });
+        return Err(LogError::Replica { group, what: format!("membership of {} bytes exceeds the limit of {MEMBERS_BYTES_MAX}", members.len()) });
     }
     Ok(members)
 }

@@ -237,7 +237,7 @@ pub(crate) async fn over<R: Rt>(home: &Home<R>, group: GroupId, what: &str, done
         Ok(()) | Err(LogError::UnknownGroup { .. } | LogError::Full { .. } | LogError::Damaged { .. }) => {}
         Err(LogError::Stopped { .. }) => return true,
         Err(error) if error.is_disk_full() => home.note_space().await,
-        Err(error @ LogError::Corrupt { .. }) => tracing::error!(group = group.0, %error, "{what} leaves a damaged segment as it is"),
+        Err(error @ LogError::Corrupt { .. }) => tracing::error!(group = group.0, %error, "{what} skipped a corrupt segment"),
         Err(error) => home.fail(&format!("{what} of group {group}: {error}")),
     }
     false

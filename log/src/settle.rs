@@ -80,7 +80,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
                 home.nap(RETRY_AFTER).await;
             }
             Err(error @ LogError::Full { .. }) => {
-                tracing::debug!(%error, "settling waits");
+                tracing::debug!(%error, "segment flush is waiting for journal space");
                 home.nap(RETRY_AFTER).await;
             }
             Err(error) => fail(&home, &error),
@@ -94,7 +94,7 @@ fn passes(error: &LogError) -> bool {
 }
 
 fn fail<R: Rt>(home: &Home<R>, error: &LogError) -> ! {
-    home.fail(&format!("settling: {error}"))
+    home.fail(&format!("segment flush failed: {error}"))
 }
 
 /// One round; false if there was nothing to do.

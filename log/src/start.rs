@@ -197,7 +197,7 @@ fn spawn<R: Rt>(home: &Rc<Home<R>>) {
     home.start("journal writer", Share::First, writer::run(home.clone()));
     home.start("journal marker", Share::Serve, writer::run_marker(home.clone()));
     home.start("journal files", Share::Background, prepare::run(home.clone()));
-    home.start("settler", Share::Background, settle::run(home.clone()));
+    home.start("flusher", Share::Background, settle::run(home.clone()));
     home.start("trash", Share::Background, trash::run(home.clone()));
     home.start("retention", Share::Background, retention::run(home.clone()));
     home.start("log compaction", Share::Background, compaction::run(home.clone()));

@@ -87,7 +87,7 @@ impl<R: Rt> Store<R> {
             match group_of(&name) {
                 Some(_) if dirs.contains(&name) => {}
                 Some(id) => GroupSegments::new(handles.clone(), dir.join(&name), id).remove_all().await?,
-                None => tracing::warn!(dir = %dir.join(&name).display(), "not a group's directory: left alone"),
+                None => tracing::warn!(dir = %dir.join(&name).display(), "ignoring unknown entry in the groups directory"),
             }
         }
         Ok(Self {

@@ -1,7 +1,7 @@
 //! The newest entries of one group, in memory.
 //!
 //! ```text
-//!   | cached: settled, synced so        | unsettled: nowhere but in the journal      |
+//!   | cached: durably flushed           | unflushed: stored only in the journal      |
 //!   ^ front                             ^ entries[cached]                            ^ back
 //! ```
 //!
@@ -40,7 +40,7 @@ impl TailEntry {
 
 /// Change in a tail's memory use, for the log directory's accounting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[must_use = "the accounts of the journal depend on it"]
+#[must_use = "memory accounting depends on it"]
 pub struct Moved {
     /// Unflushed bytes that were flushed or removed.
     pub unsettled: usize,
@@ -156,7 +156,7 @@ impl Tail {
     pub fn truncate(&mut self, index: Index) -> Moved {
         let mut moved = Moved::default();
         while self.entries.back().is_some_and(|e| e.entry.index > index) {
-            assert!(self.entries.len() > self.cached, "a settled entry was to be replaced");
+            assert!(self.entries.len() > self.cached, "a flushed entry cannot be truncated");
             moved.unsettled += self.entries.pop_back().map_or(0, |e| e.cost());
         }
         self.unsettled_bytes -= moved.unsettled;
@@ -271,7 +271,7 @@ impl Tail {
         assert!(self.cached <= self.entries.len(), "more cached entries than entries");
         let cost = |entries: &mut dyn Iterator<Item = &TailEntry>| entries.map(TailEntry::cost).sum::<usize>();
         assert!(cost(&mut self.entries.iter().take(self.cached)) == self.cached_bytes, "cached bytes are miscounted");
-        assert!(cost(&mut self.entries.iter().skip(self.cached)) == self.unsettled_bytes, "unsettled bytes are miscounted");
+        assert!(cost(&mut self.entries.iter().skip(self.cached)) == self.unsettled_bytes, "unflushed bytes are miscounted");
         for (a, b) in self.entries.iter().zip(self.entries.iter().skip(1)) {
             assert!(b.entry.index == a.entry.index.next(), "a gap in the tail's indexes");
             assert!(b.entry.base_offset == a.next_offset, "a gap in the tail's offsets");

@@ -86,7 +86,7 @@ impl<R: Rt> Trash<R> {
         for name in names {
             let path = trash.dir.join(&name);
             let Ok(number) = name.parse::<u64>() else {
-                tracing::warn!(file = %path.display(), "not a file of ours: left alone");
+                tracing::warn!(file = %path.display(), "ignoring unknown file in the trash directory");
                 continue;
             };
             trash.names.set(trash.names.get().max(number.saturating_add(1)));
@@ -174,7 +174,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
         && let Err(error) = trash.sync_origins(&home).await
     {
         // Do not truncate files whose old names may reappear.
-        tracing::warn!(%error, "files that are to go stay until the next start");
+        tracing::warn!(%error, "directory sync failed; trashed files are kept until the next start");
         trash.waiting.borrow_mut().retain(|taken| !taken.is_found);
     }
     while !home.stopping() {
@@ -182,7 +182,7 @@ pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
         match trash.next() {
             Some(taken) => {
                 if let Err(error) = trash.cut(&home, &taken).await {
-                    tracing::warn!(file = %taken.path.display(), %error, "a file that is to go stays until the next start");
+                    tracing::warn!(file = %taken.path.display(), %error, "failed to delete a trashed file; it is kept until the next start");
                 }
             }
             None if home.stopping() => return,

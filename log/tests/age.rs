@@ -134,7 +134,7 @@ fn low_traffic_log_honours_retention_across_a_restart() {
             assert!((4000..=7000).contains(&oldest_ms), "after {turn} records the oldest is {oldest_ms} ms old");
         }
     }
-    assert_eq!(segments(&sim), 0, "records that go so soon need no segments");
+    assert_eq!(segments(&sim), 0, "short-lived records need no segments");
     sim.run_for(8 * SECOND).unwrap();
     assert_eq!(read(&sim, &log), Vec::new());
     log.check();
@@ -186,7 +186,7 @@ fn retention_obeys_its_rules() {
     let start = || log.state(GROUP).unwrap().start_offset;
     decides.set(true);
     sim.run_for(SECOND * 60).unwrap();
-    assert_eq!(start(), Offset(0), "the time is not certain");
+    assert_eq!(start(), Offset(0), "the clock is not trusted");
     now_ms.set(Some(written_ms + 4_000));
     sim.run_for(SECOND * 60).unwrap();
     assert_eq!(start(), Offset(0), "the record is not old");
@@ -283,9 +283,9 @@ fn compaction_obeys_min_and_max_lag() {
     sim.run_for(9 * SECOND).unwrap();
     assert_eq!(values(&sim, &log).len(), 3, "too young");
     sim.run_for(10 * SECOND).unwrap();
-    assert_eq!(values(&sim, &log).len(), 3, "not worth it");
+    assert_eq!(values(&sim, &log).len(), 3, "below the dirty ratio");
     sim.run_for(3 * SECOND).unwrap();
-    assert_eq!(values(&sim, &log).len(), 2, "as old as it may be");
+    assert_eq!(values(&sim, &log).len(), 2, "max lag reached");
 }
 
 #[test]

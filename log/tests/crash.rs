@@ -67,11 +67,11 @@ fn nothing_acked_is_lost() {
     for (seed, what) in &failed {
         println!("SEED={seed} cargo test -p millpond-log --test crash -- --nocapture   # {what}");
     }
-    assert!(failed.is_empty(), "{} seeds broke a promise, the first: {:?}", failed.len(), failed.first());
+    assert!(failed.is_empty(), "{} seeds violated an invariant, the first: {:?}", failed.len(), failed.first());
     if seeds >= 300 {
         let rare = if seeds >= 3000 { &RARE[..] } else { &[] };
         for what in EXPECTED.iter().chain(rare) {
-            assert!(seen.contains_key(what), "{seeds} seeds and never {what}: the test has gone blind");
+            assert!(seen.contains_key(what), "{what} did not occur in {seeds} seeds: the test has lost coverage");
         }
     }
 }
@@ -81,12 +81,12 @@ const EXPECTED: [&str; 27] = [
     "acks",
     "closed",
     "compactions",
-    "compactions_overtaken",
+    "compactions_interrupted",
     "crash_in_recovery",
     "damage_harmless",
     "died_after_start",
     "damage_refused",
-    "damage_refused_in_last_flush",
+    "damage_refused_in_last_commit",
     "disk_was_full",
     "duplicates",
     "files_recycled",
@@ -100,7 +100,7 @@ const EXPECTED: [&str; 27] = [
     "recovered_entries",
     "recovered_over_files",
     "seals_for_compaction",
-    "settles",
+    "flushes",
     "torn_tail_cut",
     "trims",
     "unacked_batches_kept",
@@ -108,7 +108,7 @@ const EXPECTED: [&str; 27] = [
 ];
 
 /// Events that occur in a few seeds per thousand.
-const RARE: [&str; 1] = ["file_given_up"];
+const RARE: [&str; 1] = ["file_discarded"];
 
 #[test]
 fn a_seed_gives_the_same_run_twice() {

@@ -174,7 +174,7 @@ fn damage_found_by_a_flush_stops_only_that_group() {
     drop(home(&sim));
     spoil(&sim, true, true);
     let log = open(&sim).unwrap();
-    assert!(log.damaged(DAMAGED).is_none(), "what grows is read when it grows");
+    assert!(log.damaged(DAMAGED).is_none(), "the active segment is loaded lazily");
     let l = log.clone();
     let filled = sim.block_on(NODE, |rt| async move {
         for n in 0..40 {

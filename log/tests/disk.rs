@@ -107,12 +107,12 @@ fn appends_on_a_real_disk_survive_a_restart() {
     let (stats, took) = on_one_core(dir.path(), move |rt| fill(rt, at.clone(), conns, each, len));
     let mb = stats.bytes_appended as f64 / 1e6;
     println!(
-        "{conns} x {each} x {len} B: {:.0} acks/s, {:.0} MB/s, {:.3} flushes per ack; {stats:?}",
+        "{conns} x {each} x {len} B: {:.0} acks/s, {:.0} MB/s, {:.3} syncs per ack; {stats:?}",
         (conns * each) as f64 / took,
         mb / took,
         stats.syncs as f64 / stats.entries_synced as f64
     );
     let (records, bytes) = on_one_core(dir.path(), move |rt| read_back(rt, home.clone()));
     assert_eq!((records, bytes), (conns * each, stats.bytes_appended));
-    assert!(stats.syncs < conns * each, "appends beside each other share syncs");
+    assert!(stats.syncs < conns * each, "concurrent appends share syncs");
 }

@@ -232,7 +232,7 @@ fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
     }
     if let Some(last) = batches.last() {
         let next = Header { base_sequence: i32::try_from(last.next_offset()).unwrap(), ..*last };
-        assert_eq!(log.produced(GROUP, &next, 0).unwrap(), None, "what would come next");
+        assert_eq!(log.produced(GROUP, &next, 0).unwrap(), None, "the next sequence is not a duplicate");
     }
     if let Some(first) = found.committed.0.checked_add(1).filter(|first| *first <= model.last()) {
         let rest = log.entries_in_memory(GROUP, Index(first), found.last_index, usize::MAX).expect("what is not committed is in memory");
@@ -296,7 +296,7 @@ fn find(book: &Book, log: &Log<SimRt>) -> usize {
             && found.last_index.0 == model.last()
             && model.entries.iter().all(|e| log.term_of(GROUP, e.index) == Some(e.term))
     };
-    let at = states.iter().rposition(|(_, model)| fits(model)).unwrap_or_else(|| panic!("{found:?} was never there"));
+    let at = states.iter().rposition(|(_, model)| fits(model)).unwrap_or_else(|| panic!("recovered state {found:?} never existed"));
     let must = states.iter().rposition(|(lsn, _)| *lsn <= book.synced.get()).unwrap();
     assert!(at >= must || fits(&states[must].1), "synced up to state {must}, found state {at}");
     at
@@ -320,7 +320,7 @@ fn grow_alone(sim: &Sim, log: &Log<SimRt>, kept: GroupConfig, mut model: Model, 
     }
     let lsn = log.replicate(GROUP, model.members.bytes.clone()).unwrap();
     let refused = log.replicate(GROUP, Bytes::new());
-    assert!(matches!(refused, Err(LogError::Replica { .. })), "a replica does not become one again: {refused:?}");
+    assert!(matches!(refused, Err(LogError::Replica { .. })), "a second conversion is rejected: {refused:?}");
     check(log, &model, &log.replica(GROUP).unwrap());
     (lsn, model)
 }
@@ -342,7 +342,7 @@ fn run(seed: u64) -> (u64, u64, u64) {
         sim.crash(NODE);
         sim.restart(NODE);
         let opened = sim.block_on(NODE, |rt| Log::open(rt, home.clone(), config.clone())).unwrap();
-        let (log, _) = opened.unwrap_or_else(|e| panic!("a start was refused: {e}"));
+        let (log, _) = opened.unwrap_or_else(|e| panic!("open failed: {e}"));
         log.check();
         let at = find(&book, &log);
         let model = book.states.borrow()[at].1.clone();
@@ -360,10 +360,10 @@ fn run(seed: u64) -> (u64, u64, u64) {
                 async move { read(&log).await }
             })
             .unwrap();
-        assert!(seen == batches(&model.entries[..book.committed.get() as usize]), "readers see something else than what was committed");
+        assert!(seen == batches(&model.entries[..book.committed.get() as usize]), "the readable batches differ from the committed ones");
         let (again, upto, bytes_max) = (log.clone(), model.last(), 1 + sim.below(10_000) as usize);
         let entries = sim.block_on(NODE, |_| async move { read_by_index(&again, upto, bytes_max).await }).unwrap();
-        assert!(entries == model.entries, "entries by index are others");
+        assert!(entries == model.entries, "entries read by index differ from the model");
         let (again, whole, committed) = (log.clone(), model.clone(), book.committed.get());
         sim.block_on(NODE, |_| async move { check_ends(&again, &whole, committed).await }).unwrap();
         // From here on everything that was recovered is on stable media.
@@ -417,7 +417,7 @@ fn uncommitted_entries_do_not_pin_the_journal() {
     };
     let log = sim.block_on(NODE, |_| flood(log, other.clone())).unwrap();
     let stats = log.stats();
-    assert!(stats.carried > 0 && stats.carried <= stats.files_recycled, "once for each time that it lies in the oldest file: {stats:?}");
+    assert!(stats.carried > 0 && stats.carried <= stats.files_recycled, "at most one rewrite per recycled file: {stats:?}");
     check(&log, &model, &log.replica(GROUP).unwrap());
     log.check();
     drop(log);
@@ -440,6 +440,6 @@ fn recovery_restores_all_synced_state() {
         let (t, s, c) = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}: SEED={seed} runs it again"));
         (truncated, settled, committed) = (truncated + t, settled + s, committed + c);
     }
-    println!("{seeds} seeds: {truncated} truncations, {settled} settling runs, {committed} entries committed");
+    println!("{seeds} seeds: {truncated} truncations, {settled} flush runs, {committed} entries committed");
     assert!(seeds < 100 || (truncated > seeds && settled > seeds && committed > 10 * seeds), "{truncated}, {settled}, {committed}");
 }

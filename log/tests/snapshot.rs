@@ -241,7 +241,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
     let m = &sent.manifest;
     let found = log.replica(GROUP).expect("the group was synced");
     let is_new = found.last_index >= m.index && found.committed >= m.index;
-    assert!(is_new || !book.installed.get(), "it was said to last, and is gone");
+    assert!(is_new || !book.installed.get(), "a synced install was lost");
     check_names(&rt).await;
     watch(&rt, &log, &sent, &book);
     if !is_new {
@@ -267,7 +267,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
         let now = log.replica(GROUP).unwrap();
         assert_eq!((now.last_index, now.committed, now.last_term), (m.index, m.index, m.term));
         let kept = if hard.term >= m.term { (hard.term, hard.vote) } else { (m.term, 0) };
-        assert_eq!((now.hard.term, now.hard.vote, now.hard.commit), (kept.0, kept.1, m.index), "it forgets a promise");
+        assert_eq!((now.hard.term, now.hard.vote, now.hard.commit), (kept.0, kept.1, m.index), "the install lost the term or vote");
         if rt.rand().is_multiple_of(4) {
             // Add another control frame after the install.
             let _ = log.set_members(GROUP, Members { index: m.index, bytes: Bytes::from_static(b"mine") });
@@ -275,7 +275,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
         log.synced(lsn).await?;
         book.installed.set(true);
         book.installs.set(book.installs.get() + 1);
-        assert_eq!(log.state(GROUP).unwrap().high_watermark, m.next_offset, "all of it can be read once it lasts");
+        assert_eq!(log.state(GROUP).unwrap().high_watermark, m.next_offset, "the whole snapshot is readable once synced");
     }
     check_new(&log, &sent).await;
     // Continue replicating the leader's entries.
@@ -312,7 +312,7 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, book: &Rc<Book>) {
     let told = Rc::clone(book);
     log.on_advance(move |advances| {
         for advance in advances.iter().filter(|a| a.group == GROUP) {
-            assert!(advance.high_watermark >= told.seen.get(), "readers are told to go back");
+            assert!(advance.high_watermark >= told.seen.get(), "the reported high watermark decreased");
             told.seen.set(advance.high_watermark);
         }
     });
@@ -322,7 +322,7 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, book: &Rc<Book>) {
             let (before, state) = (book.seen.get(), log.state(GROUP).unwrap());
             assert!(
                 state.high_watermark >= before.max(state.start_offset).min(sent.manifest.next_offset),
-                "what readers see goes back: {state:?}"
+                "the high watermark decreased: {state:?}"
             );
             let from = state.start_offset.0 + door.rand() % (state.high_watermark.0 - state.start_offset.0 + 1);
             let limits = ReadLimits { bytes_max: 4 << 10, end: state.high_watermark };
@@ -332,7 +332,7 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, book: &Rc<Book>) {
                     if let Some(theirs) = sent.seen.get(&at) {
                         assert!(
                             Header::parse(theirs).unwrap().next_offset() == Header::parse(&batch).unwrap().next_offset(),
-                            "another batch"
+                            "the batch differs from the source"
                         );
                     }
                 }
@@ -375,7 +375,7 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
         .collect();
     if sent.compacts {
         // The source may serve records from memory that its segments no longer hold.
-        assert_eq!(newest(&ours), newest(&theirs), "the newest record of a key is another");
+        assert_eq!(newest(&ours), newest(&theirs), "the newest record of a key differs");
         return;
     }
     assert!(ours == theirs, "readers see other batches than where the snapshot was taken");
@@ -389,7 +389,7 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
             assert_eq!(log.produced(GROUP, &batch, 0).unwrap(), Some(Offset(batch.base_offset)));
             if next.is_none() {
                 let follows = Header { base_sequence: i32::try_from(batch.next_offset()).unwrap(), producer_id: 1, ..any_header() };
-                assert_eq!(log.produced(GROUP, &follows, 0).unwrap(), None, "what would come next");
+                assert_eq!(log.produced(GROUP, &follows, 0).unwrap(), None, "the next sequence is not a duplicate");
             }
             next = Some(batch.base_offset);
         }
@@ -470,7 +470,7 @@ async fn prepare(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, book: Rc
 
 fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
     let opened = sim.block_on(node, |rt| Log::open(rt, PathBuf::from(HOME), config.clone())).unwrap();
-    let (log, _) = opened.unwrap_or_else(|e| panic!("a start was refused: {e}"));
+    let (log, _) = opened.unwrap_or_else(|e| panic!("open failed: {e}"));
     log.check();
     log
 }
@@ -542,7 +542,7 @@ fn recovery_yields_the_old_replica_or_the_new_one() {
         let (i, o, f) = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}: SEED={seed} runs it again"));
         (installs, old, files) = (installs + i, old + o, files + f);
     }
-    println!("{seeds} seeds: {installs} snapshots installed, {old} starts with what was before, {files} segments sent");
+    println!("{seeds} seeds: {installs} snapshots installed, {old} recoveries of the old replica, {files} segments sent");
     assert!(seeds < 100 || (installs > seeds && old > installs && files > 3 * seeds), "{installs}, {old}, {files}");
 }
 
@@ -552,7 +552,7 @@ fn entry_committed_during_a_trim_is_kept() {
     let sim = Sim::new(SimConfig { seed: 1, faults: FaultPlan::none() });
     let config = LogConfig { disk_reserve_bytes: 0, ..LogConfig::default() };
     let log = open(&sim, SOURCE, &config);
-    let lives = async move {
+    let task = async move {
         log.create_replica(GROUP, GroupConfig::default(), Bytes::from_static(b"1 2 3")).unwrap();
         let mut truth = Truth::default();
         log.append_entry(GROUP, truth.grow(1, EntryKind::Batch, 100), 0).unwrap();
@@ -563,12 +563,12 @@ fn entry_committed_during_a_trim_is_kept() {
         log.commit(GROUP, Index(2));
         log.synced(trimmed).await.unwrap();
         log.check();
-        let snapshot = log.take_snapshot(GROUP).await.unwrap().expect("all of it is settled");
+        let snapshot = log.take_snapshot(GROUP).await.unwrap().expect("everything is flushed");
         assert_eq!((snapshot.manifest.index, snapshot.manifest.start_offset), (Index(2), truth.end()));
         let lsn = log.set_hard_state(GROUP, HardState { term: Term(1), vote: 1, commit: Index(2) }).unwrap();
         log.synced(lsn).await.unwrap();
     };
-    sim.block_on(SOURCE, |_| lives).unwrap();
+    sim.block_on(SOURCE, |_| task).unwrap();
     sim.crash(SOURCE);
     sim.restart(SOURCE);
     assert_eq!(open(&sim, SOURCE, &config).replica(GROUP).unwrap().committed, Index(2));

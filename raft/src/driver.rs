@@ -130,7 +130,7 @@ impl RaftConfig {
 ///
 /// An idempotent producer may resend the batch; it takes effect once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the leader changed before the entry was committed: whether it will be is unknown")]
+#[error("the leader changed before the entry was committed: the outcome is unknown")]
 pub struct Lost;
 
 /// Reason a proposal was rejected. The proposal had no effect.
@@ -140,13 +140,13 @@ pub enum ProposeError {
     #[error("group {0} is not served here")]
     Unknown(GroupId),
     /// This replica is not the leader.
-    #[error("another replica leads the group")]
+    #[error("this replica is not the leader of the group")]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<NodeId>,
     },
     /// Too much data is uncommitted, or a leadership transfer is in progress. Retryable.
-    #[error("the group takes no proposal for the moment")]
+    #[error("the group is temporarily not accepting proposals")]
     Busy,
     /// The log rejected the proposal.
     #[error(transparent)]
@@ -389,7 +389,7 @@ impl<R: Rt> Driver<R> {
         let ticks = this.clone();
         rt.spawn("raft ticks", Share::Serve, async move { ticks.tick().await });
         let keeps = this.clone();
-        rt.spawn("raft promises", Share::Serve, async move { keeps.keep_promises().await });
+        rt.spawn("raft pending syncs", Share::Serve, async move { keeps.keep_promises().await });
         let tells = this.clone();
         rt.spawn("raft commits", Share::Serve, async move { tells.tell_commits().await });
         this
@@ -676,7 +676,7 @@ impl<R: Rt> Driver<R> {
             match (broken, driven) {
                 (Some(why), _) => {
                     let term = gone.term().0;
-                    tracing::error!(group = group.0, term, why, "a replica takes no part any more until it is repaired");
+                    tracing::error!(group = group.0, term, why, "replica is offline until it is repaired");
                 }
                 (None, Err(error)) => self.refused(*gone, group, &error),
                 (None, Ok(())) => {}

@@ -17,8 +17,8 @@
 //! ```text
 //!   step, propose, tick -> Ready -> journal: hard state (if term or vote changed), entries      one write, one sync for all groups
 //!                             |       |-> leader: messages to followers leave at once           (Ongaro's thesis, 10.2.1)
-//!                             |       '-> when synced: this replica counts, followers answer
-//!                             '-> committed entries: members, readers, whoever waits
+//!                             |       '-> when synced: this replica counts, followers respond
+//!                             '-> committed entries: members, readers, waiting proposals
 //! ```
 
 pub mod change;

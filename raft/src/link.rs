@@ -58,10 +58,10 @@ impl<R: Rt> Link<R> {
             let ended = self.connected(at, greeting).await;
             if self.queue.is_connected() {
                 self.queue.set_connected(false);
-                tracing::info!(node = self.to.0, home = greeting.home, %at, "the connection to a node ended");
+                tracing::info!(node = self.to.0, log_dir = greeting.home, %at, "connection to peer node closed");
             }
             if let Err(error) = ended {
-                tracing::debug!(node = self.to.0, home = greeting.home, %at, %error, "a node cannot be reached");
+                tracing::debug!(node = self.to.0, log_dir = greeting.home, %at, %error, "peer node is unreachable");
                 self.queue.clear();
                 if matches!(&error, LinkError::Io(IoError::Net { source, .. }) if source.kind() == std::io::ErrorKind::ConnectionRefused) {
                     self.driver.nobody_there(self.to);
@@ -87,11 +87,11 @@ impl<R: Rt> Link<R> {
         let (mut read, mut write) = conn.split();
         write.send(&[greeting.encode(Versions::OURS)]).await?;
         let mut nothing = BytesMut::with_capacity(WELCOME_BYTES);
-        if !timeout(rt, DIAL_MAX, fill(&mut read, &mut nothing, WELCOME_BYTES)).await.map_err(|_| late("be welcomed by a peer"))?? {
-            return Err(ended("a peer has not welcomed this node").into());
+        if !timeout(rt, DIAL_MAX, fill(&mut read, &mut nothing, WELCOME_BYTES)).await.map_err(|_| late("receive a peer's handshake response"))?? {
+            return Err(ended("peer closed the connection during the handshake").into());
         }
         let version = Welcome::decode(&nothing.split_to(WELCOME_BYTES))?.agreed(Versions::OURS)?;
-        tracing::debug!(node = self.to.0, home = greeting.home, %at, version, "connected to a node");
+        tracing::debug!(node = self.to.0, log_dir = greeting.home, %at, version, "connected to a node");
         self.queue.set_connected(true);
         while !self.driver.is_stopping() {
             let frame = encode(self.driver.life(), &envelopes);
@@ -99,7 +99,7 @@ impl<R: Rt> Link<R> {
             envelopes = loop {
                 let next = async { Ok(self.queue.take().await) };
                 // The peer sends nothing more, so any read result means that it closed the connection. Sending would detect that only on the second attempt.
-                let ended = async { Err(read.recv(&mut nothing).await.err().unwrap_or_else(|| ended("a peer has ended the connection"))) };
+                let ended = async { Err(read.recv(&mut nothing).await.err().unwrap_or_else(|| ended("peer closed the connection"))) };
                 match futures_lite::future::or(next, ended).await? {
                     Some(envelopes) => break envelopes,
                     None if self.driver.is_stopping() => return Ok(()),
@@ -127,7 +127,7 @@ pub async fn accept<R: Rt>(
     let (greeting, versions) = Greeting::decode(&buf.split_to(GREETING_BYTES))?;
     let Some(driver) = driver_of(&greeting).filter(|_| (greeting.cluster, greeting.to) == (cluster, me)) else {
         let Greeting { cluster, from, to, home, .. } = greeting;
-        return Err(WireError::Stranger(format!("node {from} of cluster {cluster:x} looks for home {home} of node {to}")).into());
+        return Err(WireError::Stranger(format!("node {from} of cluster {cluster:x} requested log directory {home} of node {to}")).into());
     };
     let welcome = Welcome::new(versions, Versions::OURS);
     answer(welcome.encode()).await?;

@@ -35,7 +35,7 @@ pub struct Membership {
 
 /// Error for an invalid encoded membership.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the members of a group cannot be read: {0}")]
+#[error("invalid group membership: {0}")]
 pub struct BadMembers(pub String);
 
 impl From<Short> for BadMembers {
@@ -76,7 +76,7 @@ impl Membership {
         let mut r = Reader::new(bytes);
         let version = r.u8()?;
         if version != VERSION {
-            return Err(BadMembers(format!("version {version}, this program knows {VERSION}")));
+            return Err(BadMembers(format!("unsupported version {version}, expected {VERSION}")));
         }
         let mut this = Self::default();
         this.conf.auto_leave = r.u8()? != 0;
@@ -88,11 +88,11 @@ impl Membership {
         for _ in 0..count(&mut r, 4 * REPLICAS_MAX)? {
             let (id, node) = (r.u64()?, NodeId(r.u64()?));
             if this.nodes.insert(id, node).is_some() {
-                return Err(BadMembers(format!("replica {id} lives in two places")));
+                return Err(BadMembers(format!("replica {id} is listed twice")));
             }
         }
         if this.me == 0 || r.left() > 0 {
-            return Err(BadMembers(format!("replica {}, and {} bytes behind the end", this.me, r.left())));
+            return Err(BadMembers(format!("replica id {} with {} trailing bytes", this.me, r.left())));
         }
         Ok(this)
     }
@@ -100,7 +100,7 @@ impl Membership {
 
 fn count(r: &mut Reader<'_>, max: u32) -> Result<u32, BadMembers> {
     let n = r.u32()?;
-    if n > max { Err(BadMembers(format!("{n} replicas, at most {max} can be"))) } else { Ok(n) }
+    if n > max { Err(BadMembers(format!("{n} replicas exceed the maximum of {max}"))) } else { Ok(n) }
 }
 
 fn ids(r: &mut Reader<'_>) -> Result<Vec<RaftId>, BadMembers> {

@@ -78,7 +78,7 @@ impl<R: Rt> Storage<R> {
     pub fn new(log: Log<R>, group: GroupId, found: &ReplicaState) -> std::result::Result<(Self, Membership, Index), OpenError> {
         let members = Membership::decode(&found.members.bytes)?;
         if found.members.index > found.last_index {
-            let what = format!("they are those of entry {}, and the log ends with {}", found.members.index, found.last_index);
+            let what = format!("the membership is from entry {}, but the log ends at {}", found.members.index, found.last_index);
             return Err(BadMembers(what).into());
         }
         // The membership is stored when its entry is applied, possibly ahead of the hard state. That entry must not be applied twice.
@@ -158,13 +158,13 @@ impl<R: Rt> Storage<R> {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The log has no replica of this group.
-    #[error("no replica of the group lives here")]
+    #[error("the group has no replica on this node")]
     Unknown,
     /// The stored membership is invalid.
     #[error(transparent)]
     Members(#[from] BadMembers),
     /// Raft rejected the stored state.
-    #[error("Raft refuses the replica: {0}")]
+    #[error("Raft rejected the replica's state: {0}")]
     Raft(#[from] Error),
 }
 

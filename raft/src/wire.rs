@@ -1,11 +1,11 @@
 //! Wire protocol between nodes: a handshake and its response, then frames that each carry messages of any number of groups.
 //!
 //! ```text
-//!   greeting, 60 bytes: | MPRG | oldest u32 | newest u32 | cluster u64 | from node u64 | to node u64 | home u32 | age u64 | start u64 | crc u32 |
-//!   welcome, 20 bytes:  | MPRW | version u32, 0: none | oldest u32 | newest u32 | crc u32 |
+//!   handshake, 60 bytes: | MPRG | oldest u32 | newest u32 | cluster u64 | from node u64 | to node u64 | log dir u32 | disk generation u64 | start u64 | crc u32 |
+//!   response, 20 bytes:  | MPRW | version u32, 0: none | oldest u32 | newest u32 | crc u32 |
 //!
-//!   frame:   0      4      8        12         20
-//!            | len  | crc  | n u32  | life u64 | n × message |
+//!   frame:   0      4      8        12                20
+//!            | len  | crc  | n u32  | incarnation u64 | n × message |
 //!   message: | group u64 | from u64 | to u64 | term u64 | log term u64 | index u64 | commit u64 | commit term u64 |
 //!            | reject hint u64 | priority i64 | type u8 | reject u8 | context len u16 | entries u32 | context | entries × entry |
 //!   entry:   | index u64 | term u64 | type u8 | len u32 | payload |
@@ -100,7 +100,7 @@ impl Envelope {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The message is truncated.
-    #[error("a peer's message is cut: {0}")]
+    #[error("truncated peer message: {0}")]
     Short(#[from] Short),
     /// The data was corrupted in transit.
     #[error("a peer's frame has checksum {found:#010x}, expected {expected:#010x}")]
@@ -111,10 +111,10 @@ pub enum WireError {
         found: u32,
     },
     /// The message is malformed.
-    #[error("a peer says what makes no sense: {0}")]
+    #[error("malformed peer message: {0}")]
     Shape(String),
     /// The cluster, node or protocol version does not match.
-    #[error("a peer is not whom we expect: {0}")]
+    #[error("unexpected or incompatible peer: {0}")]
     Stranger(String),
 }
 
@@ -204,7 +204,7 @@ pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, WireError> {
     if (HEAD_BYTES..=BYTES_MAX).contains(&len) {
         return Ok(Some(len));
     }
-    Err(WireError::Shape(format!("a frame of {len} bytes, where {HEAD_BYTES} to {BYTES_MAX} can be")))
+    Err(WireError::Shape(format!("frame of {len} bytes, expected {HEAD_BYTES} to {BYTES_MAX}")))
 }
 
 /// Reads a whole frame.
@@ -212,7 +212,7 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
     let mut r = Reader::new(frame);
     let (len, expected) = (r.u32()? as usize, r.u32()?);
     if len + 4 != frame.len() {
-        return Err(WireError::Shape(format!("a frame of {} bytes calls itself {} long", frame.len(), len + 4)));
+        return Err(WireError::Shape(format!("frame has {} bytes but declares {}", frame.len(), len + 4)));
     }
     let found = crc32fast::hash(&frame[8..]);
     if found != expected {
@@ -228,7 +228,7 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
         envelopes.push(message(&mut r, frame)?);
     }
     if r.left() > 0 {
-        return Err(WireError::Shape(format!("{} bytes behind the last message", r.left())));
+        return Err(WireError::Shape(format!("{} trailing bytes after the last message", r.left())));
     }
     Ok(Frame { life, envelopes })
 }
@@ -288,7 +288,7 @@ fn check_entries(m: &Message) -> Result<(), WireError> {
         MessageType::MsgAppend => {
             let expected = (1..=m.entries.len() as u64).map(|n| m.index.checked_add(n));
             match m.entries.iter().zip(expected).find(|(entry, expected)| Some(entry.index) != *expected) {
-                Some((entry, _)) => Err(WireError::Shape(format!("entry {} among those that follow entry {}", entry.index, m.index))),
+                Some((entry, _)) => Err(WireError::Shape(format!("entry {} is out of sequence in an append after entry {}", entry.index, m.index))),
                 None => Ok(()),
             }
         }
@@ -296,7 +296,7 @@ fn check_entries(m: &Message) -> Result<(), WireError> {
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if m.entries.len() == 1 && m.entries[0].data.len() <= READ_BYTES_MAX => {
             Ok(())
         }
-        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => Err(WireError::Shape("a read that is known by nothing".into())),
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => Err(WireError::Shape("read index message without a valid request id".into())),
         _ if m.entries.is_empty() => Ok(()),
         other => Err(WireError::Shape(format!("entries in a message of type {}", other as u8))),
     }

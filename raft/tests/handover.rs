@@ -38,7 +38,7 @@ impl Cluster {
 
     fn leader(&self) -> NodeId {
         let drivers = self.drivers.borrow();
-        *drivers.iter().find(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves)).expect("somebody leads").0
+        *drivers.iter().find(|(_, driver)| driver.status(GROUP).is_some_and(|status| status.serves)).expect("a leader exists").0
     }
 
     fn driver(&self, node: NodeId) -> Driver<SimRt> {
@@ -63,7 +63,7 @@ fn proposals_accepted_before_transfer_are_acknowledged() {
             let handed = async move {
                 let taken: Vec<_> = (0..5).map(|_| propose(&driver).unwrap()).collect();
                 assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.hands_over(GROUP), "seed {seed}");
-                assert!(propose(&driver).is_err(), "it takes nothing more");
+                assert!(propose(&driver).is_err(), "proposals are rejected during the transfer");
                 for proposed in taken {
                     proposed.committed().await.unwrap_or_else(|lost| panic!("seed {seed}, turn {turn}: {lost}"));
                 }
@@ -72,7 +72,7 @@ fn proposals_accepted_before_transfer_are_acknowledged() {
             let driver = cluster.sim.block_on(from, |_| handed).unwrap();
             cluster.sim.run_for(SOON).unwrap();
             assert_eq!(cluster.leader(), to, "seed {seed}");
-            assert!(!driver.hands_over(GROUP), "seed {seed}: it knows who leads");
+            assert!(!driver.hands_over(GROUP), "seed {seed}: the transfer has ended");
             assert_eq!(driver.status(GROUP).unwrap().leader_node, Some(to), "seed {seed}");
             cluster.sim.block_on(to, |_| async move { propose(&next).unwrap().committed().await.unwrap() }).unwrap();
         }
@@ -89,6 +89,6 @@ fn transfer_to_crashed_node_times_out() {
     cluster.drivers.borrow_mut().remove(&to);
     assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.hands_over(GROUP));
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
-    assert!(!driver.hands_over(GROUP) && cluster.leader() == from, "it goes on leading");
+    assert!(!driver.hands_over(GROUP) && cluster.leader() == from, "the leader is unchanged");
     cluster.sim.block_on(from, |_| async move { propose(&driver).unwrap().committed().await.unwrap() }).unwrap();
 }

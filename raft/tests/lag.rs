@@ -136,8 +136,8 @@ fn follower_accepts_the_entries_that_fit() {
         let cluster = Cluster::of(seed, Setup { log: log.clone(), raft: raft.clone(), ..setup.clone() });
         let took = cluster.catches_up(8 << 20, 0);
         let counters: Vec<Counters> = cluster.nodes.borrow().values().map(|(_, driver)| driver.counters()).collect();
-        assert!(counters.iter().all(|c| c.begun_anew == 0), "seed {seed}: a replica began anew, though waiting would have done");
-        assert!(counters.iter().any(|c| c.refused > 0), "seed {seed}: or this test shows nothing");
+        assert!(counters.iter().all(|c| c.begun_anew == 0), "seed {seed}: a replica restarted instead of waiting for capacity");
+        assert!(counters.iter().any(|c| c.refused > 0), "seed {seed}: no entry was rejected, so the test is vacuous");
         took
     });
     assert!(took < Duration::from_secs(2), "{took:?}");

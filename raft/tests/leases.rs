@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     fn leader(&self) -> NodeId {
-        *self.leaders().first().expect("somebody leads")
+        *self.leaders().first().expect("a leader exists")
     }
 
     fn driver(&self, node: NodeId) -> Driver<SimRt> {
@@ -62,7 +62,7 @@ impl Cluster {
         let (driver, before) = (self.driver(node), self.driver(node).counters().lease_reads);
         let read = driver.clone();
         let answered = self.sim.block_on(node, |_| async move { read.read_index(GROUP).await }).unwrap();
-        assert!(answered.is_ok(), "a read is answered");
+        assert!(answered.is_ok(), "the read succeeds");
         driver.counters().lease_reads > before
     }
 
@@ -76,7 +76,7 @@ impl Cluster {
         let others = self.leaders().into_iter().any(|node| node != old);
         self.sim.run_for(STEP).unwrap();
         let by_lease = driver.counters().lease_reads > leased;
-        assert!(!(by_lease && others), "seed {seed}: it reads by its lease though somebody else leads");
+        assert!(!(by_lease && others), "seed {seed}: lease read while another leader exists");
         others
     }
 }
@@ -85,17 +85,17 @@ impl Cluster {
 fn quorum_read_grants_lease_for_later_reads() {
     let cluster = Cluster::new(1, &NODES);
     let leader = cluster.leader();
-    assert!(!cluster.reads(leader), "the first one asks");
+    assert!(!cluster.reads(leader), "the first read needs a quorum");
     let mut by_lease = 0;
     for _ in 0..50 {
         by_lease += u64::from(cluster.reads(leader));
         cluster.sim.run_for(STEP).unwrap();
     }
-    assert_eq!(by_lease, 50, "for 250 ms none asks");
+    assert_eq!(by_lease, 50, "reads use the lease for 250 ms");
     cluster.sim.run_for(Duration::from_millis(100)).unwrap();
-    assert!(!cluster.reads(leader), "after 311 ms one asks again");
+    assert!(!cluster.reads(leader), "the lease expires after 311 ms");
     let follower = *NODES.iter().find(|node| **node != leader).unwrap();
-    assert!(!cluster.reads(follower) && !cluster.reads(follower), "followers have none");
+    assert!(!cluster.reads(follower) && !cluster.reads(follower), "followers have no lease");
 }
 
 /// Followers may serve committed entries before the leader's disk has synced them. A later lease read must see at least as much.
@@ -117,8 +117,8 @@ fn lease_read_sees_everything_followers_applied() {
         let (known, driver, before) = (known(), cluster.driver(leader), cluster.driver(leader).counters().lease_reads);
         let read = driver.clone();
         let told = cluster.sim.block_on(leader, |_| async move { read.read_index(GROUP).await }).unwrap();
-        assert!(told.unwrap() >= known, "seed {seed}: followers have applied {known}, and the leader tells {told:?}");
-        assert!(driver.counters().lease_reads > before, "seed {seed}: it asked, which shows nothing");
+        assert!(told.unwrap() >= known, "seed {seed}: followers have applied {known}, but the leader returned {told:?}");
+        assert!(driver.counters().lease_reads > before, "seed {seed}: the lease was not used, so the test is vacuous");
     }
 }
 
@@ -151,9 +151,9 @@ fn lease_expires_before_new_leader_is_elected() {
             }
         }
         held += driver.counters().lease_reads - before;
-        assert!(cluster.leaders().iter().any(|node| *node != old), "seed {seed}: somebody else leads in the end");
+        assert!(cluster.leaders().iter().any(|node| *node != old), "seed {seed}: a new leader is eventually elected");
     }
-    assert!(held > 40 * 40, "leases held for a while: {held} looks in 40 runs");
+    assert!(held > 40 * 40, "too few lease reads: {held} in 40 runs");
 }
 
 #[test]
@@ -162,15 +162,15 @@ fn leadership_transfer_revokes_lease() {
     let from = cluster.leader();
     let to = *NODES.iter().find(|node| **node != from).unwrap();
     cluster.reads(from);
-    assert!(cluster.reads(from), "it has one");
+    assert!(cluster.reads(from), "the leader has a lease");
     // The target has the whole log but receives no messages.
     cluster.sim.cut(from, to);
     let driver = cluster.driver(from);
     assert!(driver.transfer(GROUP, id(GROUP, to)));
     cluster.sim.run_for(Duration::from_secs(2)).unwrap();
-    assert!(!driver.hands_over(GROUP), "it came to nothing");
+    assert!(!driver.hands_over(GROUP), "the transfer timed out");
     if cluster.leader() == from {
-        assert!((0..5).all(|_| !cluster.reads(from)), "somebody may still hear that it is to lead");
+        assert!((0..5).all(|_| !cluster.reads(from)), "the transfer message may still be delivered");
     }
 }
 
@@ -201,6 +201,6 @@ fn restarted_replica_waits_before_voting() {
                 break;
             }
         }
-        assert!(cluster.leaders().iter().any(|node| *node != old), "seed {seed}: somebody else leads in the end");
+        assert!(cluster.leaders().iter().any(|node| *node != old), "seed {seed}: a new leader is eventually elected");
     }
 }

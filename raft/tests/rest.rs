@@ -35,7 +35,7 @@ impl Cluster {
     fn at_rest(seed: u64) -> Self {
         let this = Self { sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }), drivers: Rc::default() };
         NODES.iter().for_each(|node| this.boot(*node));
-        this.within(Duration::from_secs(20), "all groups rest", |all| all.iter().all(|status| status.quiet));
+        this.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiet));
         this
     }
 
@@ -115,7 +115,7 @@ fn quiescent_groups_send_nothing_and_wake_on_write() {
     assert!(cluster.stands().iter().all(|status| status.quiet));
     cluster.writes();
     assert!(cluster.messages() >= before + 2 * GROUPS);
-    cluster.within(Duration::from_secs(5), "they rest again", |all| all.iter().all(|status| status.quiet));
+    cluster.within(Duration::from_secs(5), "all groups quiesce again", |all| all.iter().all(|status| status.quiet));
 }
 
 /// An occasional write costs two appends, two responses, and two quiesce messages that carry the commit index. No heartbeats are exchanged.
@@ -126,7 +126,7 @@ fn isolated_entry_costs_six_messages() {
     cluster.writes();
     cluster.sim.run_for(Duration::from_millis(100)).unwrap();
     let all = cluster.stands();
-    assert!(all.iter().all(|status| status.quiet), "a group rests once its followers know that its entry is committed");
+    assert!(all.iter().all(|status| status.quiet), "a group quiesces once its followers know the commit index");
     let applied = |node: NodeId| {
         let driver = cluster.drivers.borrow()[&node].clone();
         groups().map(|group| driver.status(group).unwrap().applied).collect::<Vec<_>>()
@@ -181,7 +181,7 @@ fn quiescent_groups_detect_quickly_restarted_leader() {
     cluster.boot(node);
     cluster.within(Duration::from_secs(4), "all groups are led again", all_led);
     let woken: u64 = cluster.drivers.borrow().values().map(|driver| driver.counters().woken).sum();
-    assert!(woken > 0, "the other nodes saw that it is another life");
+    assert!(woken > 0, "the other nodes detected the new incarnation");
     cluster.writes();
 }
 
@@ -193,8 +193,8 @@ fn quiescent_groups_detect_stalled_leader() {
     cluster.sim.node(node).pause(CoreId(0), Duration::from_secs(5));
     cluster.sim.run_for(Duration::from_secs(4)).unwrap();
     let others: Vec<GroupId> = NODES.into_iter().filter(|other| *other != node).flat_map(|other| cluster.leads(other)).collect();
-    assert!(led.iter().all(|group| others.contains(group)), "somebody else leads each of its groups");
-    cluster.within(Duration::from_secs(5), "the one that was stuck follows", all_led);
+    assert!(led.iter().all(|group| others.contains(group)), "each of its groups has a new leader");
+    cluster.within(Duration::from_secs(5), "the stalled node becomes a follower", all_led);
     cluster.writes();
 }
 
@@ -209,7 +209,7 @@ fn quiescent_group_detects_closed_leader() {
     let others: Vec<GroupId> = NODES.into_iter().flat_map(|node| cluster.leads(node)).collect();
     assert!(
         others.contains(&group),
-        "nobody leads group {group}: its leader's node lives, and what tells of the leader's end is not heard"
+        "group {group} has no leader: the followers did not detect that it was closed on a live node"
     );
     cluster.writes();
 }
@@ -228,7 +228,7 @@ fn closing_a_replica_keeps_leaders_of_other_groups() {
         cluster.sim.run_for(Duration::from_secs(4)).unwrap();
         let leads = cluster.leads(node);
         let lost = led.iter().skip(1).filter(|group| !leads.contains(group)).count();
-        assert_eq!(lost, 0, "once the replica of group {gone:?} had gone, so many of {} groups lost their leader", led.len());
+        assert_eq!(lost, 0, "after closing the replica of group {gone:?}, some of {} groups lost their leader", led.len());
         assert!(terms() == before, "and none held an election");
     }
 }
@@ -242,7 +242,7 @@ fn quiescent_group_transfers_leadership() {
     let before = cluster.leads(to).len();
     led.iter().for_each(|group| assert!(driver.transfer(*group, id(*group, to)), "{group:?}"));
     cluster.sim.run_for(Duration::from_millis(300)).unwrap();
-    assert_eq!((cluster.leads(from).len(), cluster.leads(to).len()), (0, before + led.len()), "within an election's time");
+    assert_eq!((cluster.leads(from).len(), cluster.leads(to).len()), (0, before + led.len()), "within one election timeout");
     cluster.writes();
 }
 
@@ -271,7 +271,7 @@ fn quiesce_message_from_old_incarnation_is_ignored() {
 fn persisted_commit_index_survives_restart() {
     let c = Cluster::at_rest(11);
     c.writes();
-    c.within(Duration::from_secs(20), "all groups rest", |all| all.iter().all(|status| status.quiet));
+    c.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiet));
     let node = NODES[0];
     let driver = c.drivers.borrow()[&node].clone();
     let before: BTreeMap<GroupId, u64> = groups().map(|group| (group, driver.status(group).unwrap().applied.0)).collect();
@@ -292,6 +292,6 @@ fn persisted_commit_index_survives_restart() {
     c.within(Duration::from_secs(20), "it has started", |all| all.len() as u64 == GROUPS);
     let driver = c.drivers.borrow()[&node].clone();
     let found = |group: GroupId| driver.status(group).unwrap().applied.0;
-    assert!(groups().filter(keep).all(|group| found(group) == before[&group]), "what was kept is known");
-    assert!(groups().any(|group| found(group) < before[&group]), "else it may be forgotten, or this test shows nothing");
+    assert!(groups().filter(keep).all(|group| found(group) == before[&group]), "persisted commit indexes are recovered");
+    assert!(groups().any(|group| found(group) < before[&group]), "no commit index was forgotten, so the test is vacuous");
 }

@@ -155,7 +155,7 @@ fn transfer_is_rate_limited_and_resumes_after_reconnect() {
     let bytes = cluster.nodes.borrow()[&AWAY].0.state(GroupId(1)).unwrap().bytes;
     let least = Duration::from_secs_f64(bytes as f64 / (1 << 20) as f64);
     assert!(bytes > 1 << 20 && took > least, "faster than is configured: {bytes} bytes in {took:?}");
-    assert!(took < least + Duration::from_secs(2), "it began anew: {bytes} bytes in {took:?}");
+    assert!(took < least + Duration::from_secs(2), "the transfer restarted instead of resuming: {bytes} bytes in {took:?}");
     let offered = cluster.sum(|c| c.snapshots_offered);
     let failed = cluster.sum(|c| c.snapshots_failed);
     assert_eq!((offered, cluster.installed.get(), failed), (1, 1, 0));

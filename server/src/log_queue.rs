@@ -1,7 +1,7 @@
 //! Non-blocking logging to stderr through a bounded queue and a writer thread.
 //!
 //! A full stderr pipe blocks its writer, and a core must never block. Lines are dropped if the queue is full or if one call site logs too often, for example when a client reconnects in a loop. Dropped lines are counted ([`lines_dropped`]) and the count is logged.
-#![expect(clippy::disallowed_methods, reason = "the thread that may block, so that cores do not")]
+#![expect(clippy::disallowed_methods, reason = "this thread blocks so that the cores do not have to")]
 
 use millpond_runtime::FxHashMap;
 use std::{

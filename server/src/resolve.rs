@@ -20,8 +20,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         for name in shared.addresses.to_resolve() {
             match time::timeout(ANSWER_MAX, lookup_host((name.as_str(), 0))).await {
                 Ok(Ok(mut found)) => found.next().into_iter().for_each(|at| shared.addresses.resolved(&name, at.ip())),
-                Ok(Err(error)) => tracing::debug!(name, %error, "the name of a node does not resolve"),
-                Err(_) => tracing::debug!(name, "the name of a node was not resolved in time"),
+                Ok(Err(error)) => tracing::debug!(name, %error, "DNS lookup of a peer failed"),
+                Err(_) => tracing::debug!(name, "DNS lookup of a peer timed out"),
             }
         }
     }

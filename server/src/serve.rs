@@ -9,7 +9,7 @@
 
 use crate::{
     boot::{self, Start, recover::Left},
-    http::{self, About, Door as HttpDoor, NodeView},
+    http::{self, About, Door as HttpAccess, NodeView},
     metrics::CoreSnapshot,
     node::{
         NodeConfig, Shared, Stage,
@@ -20,9 +20,9 @@ use crate::{
 };
 /// Runtime backend of the cores.
 #[cfg(feature = "glommio")]
-use millpond_runtime::glo::GloRt as Door;
+use millpond_runtime::glo::GloRt as CoreRt;
 #[cfg(not(feature = "glommio"))]
-use millpond_runtime::ring::RingRt as Door;
+use millpond_runtime::ring::RingRt as CoreRt;
 use millpond_runtime::{
     Backend, Cores, CoresConfig,
     mailbox::{Receiver, mailbox},
@@ -41,7 +41,7 @@ use tokio::{net::TcpListener, sync::oneshot};
 /// Time without a metrics report after which a core is considered dead.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// Readiness message of a node that is joining or rejoining its cluster, or was removed from it.
-const LEARNING: &str = "this node does not know what its cluster knows: is a majority of its nodes running, and is this one a part of it?";
+const LEARNING: &str = "catching up on cluster metadata: check that a majority of the nodes is running and that this node is a member";
 /// Grace period for in-flight HTTP requests after the cores have stopped.
 const HTTP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -87,7 +87,7 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
         Some(at) => Some(TcpListener::bind(at).await.map_err(|e| {
             let advice = match e.kind() {
                 std::io::ErrorKind::AddrNotAvailable => "this machine has no such address: choose one that it has with --http ADDR:PORT",
-                _ => "stop what listens there, or choose another address with --http ADDR:PORT (or `--http off`)",
+                _ => "stop the process that uses this port, or choose another address with --http ADDR:PORT (or `--http off`)",
             };
             StartFailed::new(format!("cannot serve HTTP on {at}"), e, advice)
         })?),
@@ -106,7 +106,7 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
         // Loopback traffic stays on this machine and needs no TLS.
         let tls = config.tls.clone().filter(|_| config.http.is_some_and(|at| !at.ip().is_loopback()));
         let authenticate = config.node.authenticate && tls.is_some();
-        let door = HttpDoor { tls, authenticate, principals: config.node.security.principals.clone() };
+        let door = HttpAccess { tls, authenticate, principals: config.node.security.principals.clone() };
         tokio::spawn(http::serve(listener, door, view, stop))
     });
     let (ended, mut end) = oneshot::channel();
@@ -135,7 +135,7 @@ async fn guide(
     ready: impl FnOnce(&Ready),
     end: &mut oneshot::Receiver<Outcome>,
 ) -> Outcome {
-    let gone = |_| Err(StartFailed::new("cannot go on", "the thread that waits for the cores has ended", "report this as a bug"));
+    let gone = |_| Err(StartFailed::new("cannot continue", "the thread that waits for the cores has ended", "report this as a bug"));
     let mut stop = std::pin::pin!(stop);
     // A node may be asked to stop while it starts.
     let goes_on = tokio::select! {
@@ -168,15 +168,15 @@ async fn guide(
 /// Locks the data directory exclusively. The lock is released when the process exits or crashes.
 fn lock(data: &Path) -> Result<File, StartFailed> {
     let failed =
-        |e: std::io::Error| StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check who may write there");
+        |e: std::io::Error| StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check the permissions of the directory");
     fs::create_dir_all(data).map_err(failed)?;
     let file = File::options().create(true).truncate(false).write(true).open(data.join("lock")).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartFailed::new(
             format!("cannot use the data directory {}", data.display()),
-            "another server runs on it",
-            "stop that one, or choose another directory with --data DIR",
+            "it is locked by another server",
+            "stop that server, or choose another directory with --data DIR",
         )),
         Err(TryLockError::Error(e)) => Err(failed(e)),
     }
@@ -188,21 +188,21 @@ pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Syn
     let _lock = lock(&data)?;
     let cores = CoresConfig { cpus: vec![None], pool_threads: 1, idle_poll: Duration::ZERO, seed: seed(), data_dirs: vec![data] };
     let (node, chosen) = (Arc::new(node), Arc::new(chosen));
-    let main = move |rt: Door| {
+    let main = move |rt: CoreRt| {
         let (node, chosen) = (Arc::clone(&node), Arc::clone(&chosen));
         let rt = Secure::new(rt, None);
         async move { boot::recover::recover(&rt, &node, |topic, partition| chosen(topic, partition)).await }
     };
-    let failed = |e| StartFailed::new("cannot recover", e, "run `millpond doctor`, which looks at the machine and says what to mend");
+    let failed = |e| StartFailed::new("cannot recover", e, "run `millpond doctor` to check the machine and see what to fix");
     let done = Cores::start(&cores, main).map_err(failed)?.join();
     done.into_iter().next().map_or_else(|| Ok(Vec::new()), |core| core.map_err(failed)?)
 }
 
 /// Mesh receivers; each core takes its own at startup.
-type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<Door>>>>>>>;
+type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<CoreRt>>>>>>>;
 
 fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, StartFailed> {
-    let (senders, receivers): (Vec<_>, Vec<_>) = config.cpus.iter().map(|_| mailbox::<Call<Secure<Door>>>(mesh::DEPTH)).unzip();
+    let (senders, receivers): (Vec<_>, Vec<_>) = config.cpus.iter().map(|_| mailbox::<Call<Secure<CoreRt>>>(mesh::DEPTH)).unzip();
     let calls: Mailboxes = Arc::new(Mutex::new(receivers.into_iter().map(Some).collect()));
     let node = Arc::new(config.node.clone());
     let (shared, tls) = (Arc::clone(shared), config.tls.clone());
@@ -213,7 +213,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
         seed: seed(),
         data_dirs: vec![config.node.data.clone()],
     };
-    let main = move |rt: Door| {
+    let main = move |rt: CoreRt| {
         use millpond_runtime::Rt;
         let mine = calls.lock().unwrap_or_else(PoisonError::into_inner).get_mut(usize::from(rt.core().0)).and_then(Option::take);
         let (config, shared, mesh) = (Arc::clone(&node), Arc::clone(&shared), senders.clone());
@@ -226,7 +226,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
         }
     };
     Cores::start(&cores, main)
-        .map_err(|e| StartFailed::new("cannot start", e, "run `millpond doctor`, which looks at the machine and says what to mend"))
+        .map_err(|e| StartFailed::new("cannot start", e, "run `millpond doctor` to check the machine and see what to fix"))
 }
 
 /// Combines the results of all cores, preferring the first failure that was not caused by another core.
@@ -235,7 +235,7 @@ fn outcome(cores: Vec<Result<Outcome, millpond_runtime::StartError>>) -> Outcome
         .into_iter()
         .filter_map(|core| match core {
             Ok(done) => done.err(),
-            Err(e) => Some(StartFailed::new("a core ended", e, "report this as a bug")),
+            Err(e) => Some(StartFailed::new("a core exited unexpectedly", e, "report this as a bug")),
         })
         .collect();
     failures.sort_by_key(|failure| failure.why.contains("another core"));

@@ -78,7 +78,7 @@ fn doors(room: &Package, in_tests: bool) -> BTreeSet<&str> {
 fn dependency_list_has_no_cycles() {
     for (n, (room, known, known_in_tests)) in ROOMS.iter().enumerate() {
         for door in known.iter().chain(*known_in_tests) {
-            assert!(ROOMS[..n].iter().any(|(above, ..)| above == door), "{room} knows {door}, which is not above it");
+            assert!(ROOMS[..n].iter().any(|(above, ..)| above == door), "{room} depends on {door}, which is not listed before it");
         }
     }
 }
@@ -87,12 +87,12 @@ fn dependency_list_has_no_cycles() {
 fn workspace_dependencies_match_the_list() {
     let found = rooms();
     let names: BTreeSet<&str> = found.iter().map(|room| room.name.as_str()).collect();
-    assert_eq!(names, ROOMS.iter().map(|(room, ..)| *room).collect(), "the rooms of the workspace");
+    assert_eq!(names, ROOMS.iter().map(|(room, ..)| *room).collect(), "crates of the workspace");
     for (name, known, known_in_tests) in ROOMS {
         let room = found.iter().find(|room| room.name.as_str() == *name).expect("compared above");
         for (in_tests, plan) in [(false, known), (true, known_in_tests)] {
             let doors: BTreeSet<&str> = doors(room, in_tests).into_iter().filter(|door| names.contains(door)).collect();
-            assert_eq!(doors, plan.iter().copied().collect(), "the rooms that {name} knows{}", if in_tests { " in tests" } else { "" });
+            assert_eq!(doors, plan.iter().copied().collect(), "workspace dependencies of {name}{}", if in_tests { " in tests" } else { "" });
         }
     }
 }
@@ -109,7 +109,7 @@ fn restricted_crates_are_used_only_where_allowed() {
         }
     }
     for (what, rooms) in WORLD {
-        assert_eq!(touched[what], rooms.iter().copied().collect(), "the rooms that depend on {what}");
+        assert_eq!(touched[what], rooms.iter().copied().collect(), "crates that depend on {what}");
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Disk benchmarks run on a real core (io_uring, O_DIRECT) in the target directory, so their results depend on that disk; compare them with `millpond bench limit`.
 
-#![expect(clippy::unwrap_used, reason = "a benchmark may stop anywhere, with the line that says where")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic: the message gives the location")]
 
 mod batch;
 mod log;

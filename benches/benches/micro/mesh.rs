@@ -53,8 +53,8 @@ fn round_trips(times: u64, window: u64) -> Duration {
 pub(crate) fn benches(c: &mut Criterion) {
     let mut group = c.benchmark_group("mesh");
     group.sample_size(10).measurement_time(Duration::from_secs(2)).throughput(Throughput::Elements(1));
-    group.bench_function("there and back, parked", |b| b.iter_custom(|times| round_trips(times, 1)));
-    group.bench_function("there and back, 64 under way", |b| b.iter_custom(|times| round_trips(times, 64)));
+    group.bench_function("round trip, parked", |b| b.iter_custom(|times| round_trips(times, 1)));
+    group.bench_function("round trip, 64 in flight", |b| b.iter_custom(|times| round_trips(times, 64)));
     let (to, mut from) = mailbox::<u64>(CAPACITY);
     group.bench_function("through a mailbox of the same core", |b| {
         b.iter(|| {

@@ -51,9 +51,9 @@ impl Kind {
         match self {
             Self::Kill => "killed",
             Self::Pause => "paused",
-            Self::Cut => "cut off",
+            Self::Cut => "isolated",
             Self::OneWay => "cut one way",
-            Self::Pair => "cut from another",
+            Self::Pair => "cut from a peer",
             Self::Slow => "slow link",
             Self::Full => "disk full",
         }

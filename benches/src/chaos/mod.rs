@@ -58,8 +58,8 @@ const DISK_RESERVE: &str = "64MiB";
 ///
 /// The servers and their network are always removed. The directory is kept if a check failed.
 pub(crate) fn run(args: &ChaosArgs, common: &Common) -> Result<()> {
-    ensure!(args.nodes >= 3, "a cluster that stands the loss of a node has three at least");
-    ensure!(args.nodes <= 9, "more than nine nodes are too many for one machine");
+    ensure!(args.nodes >= 3, "at least three nodes are required to tolerate the loss of one");
+    ensure!(args.nodes <= 9, "at most nine nodes are supported on one machine");
     let clock = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
     let seed = args.seed.unwrap_or_else(clock);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the chaos test")?;
@@ -89,7 +89,7 @@ async fn eras(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summary> {
             let options: String = options.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| *name).collect();
             let duration = humantime::format_duration(args.duration);
             format!(
-                "seed {seed}, {}; data, logs and the timeline are in {}; again: `millpond bench chaos --seed {seed} --duration {duration} --nodes {}{options}`",
+                "seed {seed}, {}; data, logs and the timeline are in {}; to reproduce: `millpond bench chaos --seed {seed} --duration {duration} --nodes {}{options}`",
                 summary.so_far(),
                 dir.display(),
                 args.nodes
@@ -139,18 +139,18 @@ struct Era {
 
 impl Era {
     async fn begin(args: &ChaosArgs, dir: &Path, mut dice: SmallRng, summary: &mut Summary, quiet: bool) -> Result<Self> {
-        fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let timeline = Timeline::new(dir)?;
         let net = if args.no_netns { None } else { Some(Net::new(args.nodes)?) };
         let mut kinds = vec![Kind::Kill, Kind::Pause];
         match &net {
-            None => summary.note("without network namespaces: links were neither cut nor slow (--no-netns)"),
+            None => summary.note("network faults were not injected (--no-netns)"),
             Some(net) => {
                 kinds.extend([Kind::Cut, Kind::OneWay, Kind::Pair]);
                 if net.can_slow() {
                     kinds.push(Kind::Slow);
                 } else {
-                    summary.note("links were not made slow: this kernel has no `tc` token bucket");
+                    summary.note("links were not throttled: this kernel has no `tc` token bucket");
                 }
             }
         }
@@ -210,7 +210,7 @@ impl Era {
         self.timeline.say("all faults are over")?;
         self.cluster.up().await?;
         summary.whole.push(self.cluster.whole(WHOLE_TIMEOUT).await?);
-        self.timeline.say("whole")?;
+        self.timeline.say("healthy")?;
         self.shared.rest.send_replace(true);
         let resting = async {
             while let Some(done) = working.join_next().await {
@@ -221,7 +221,7 @@ impl Era {
             anyhow::Ok(())
         };
         let rested = timeout(REST_TIMEOUT, resting).await;
-        rested.map_err(|_| anyhow::anyhow!("not done {REST_TIMEOUT:?} after all was mended: {}", names.join(", ")))??;
+        rested.map_err(|_| anyhow::anyhow!("workers still running {REST_TIMEOUT:?} after the cluster recovered: {}", names.join(", ")))??;
         // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
         self.check(summary).await
@@ -282,7 +282,7 @@ impl Era {
     }
 
     fn net(&self) -> Result<&Net> {
-        self.cluster.net().context("the plan has faults of links, and there is no network for them")
+        self.cluster.net().context("the plan has network faults, but the cluster has no network namespaces")
     }
 
     /// Returns the `(from, to)` routes that a fault blocks; `None` stands for the clients.
@@ -300,7 +300,7 @@ impl Era {
 
     /// Checks all invariants while the workers are quiescent.
     async fn check(&mut self, summary: &mut Summary) -> Result<()> {
-        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the check did not end")??;
+        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the audit timed out")??;
         self.cluster.look().await?;
         self.look_into_logs()?;
         {
@@ -310,7 +310,7 @@ impl Era {
         }
         let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0]))
             .await
-            .context("the comparison of replicas did not end")?;
+            .context("the replica comparison timed out")?;
         summary.compared(&compared?);
         self.timeline.say("checked")
     }
@@ -326,7 +326,7 @@ impl Era {
             let text = String::from_utf8_lossy(&text);
             let bad = |line: &&str| line.contains("panicked") || (line.contains(" ERROR ") && self.disks.is_empty());
             if let Some(line) = text.lines().find(bad) {
-                bail!("{} says: {line}", log.display());
+                bail!("error in server log {}: {line}", log.display());
             }
         }
         Ok(())

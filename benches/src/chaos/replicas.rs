@@ -82,7 +82,7 @@ async fn partitions(address: &str) -> Result<Vec<Partition>> {
     let mut out = Vec::new();
     for topic in reply.topics {
         for partition in topic.partitions {
-            let at = |node: u64| nodes.get(&node).cloned().with_context(|| format!("metadata does not say where node {node} is"));
+            let at = |node: u64| nodes.get(&node).cloned().with_context(|| format!("metadata has no address for node {node}"));
             let replicas = partition.replicas.iter().map(|r| Ok((r.node_id, at(r.node_id)?))).collect::<Result<Vec<_>>>()?;
             out.push(Partition { topic: topic.name.clone(), number: partition.partition, replicas });
         }
@@ -96,7 +96,7 @@ async fn same(partition: &Partition, conns: &mut BTreeMap<String, Conn>) -> Resu
     loop {
         let mut all = Vec::new();
         for (node, addresses) in &partition.replicas {
-            all.push((*node, hold(partition, addresses, conns).await.with_context(|| format!("asking node {node}"))?));
+            all.push((*node, hold(partition, addresses, conns).await.with_context(|| format!("fetching from node {node}"))?));
         }
         let Some(((node, first), others)) = all.split_first() else { return Ok(Held::default()) };
         let differences: Vec<String> = others.iter().flat_map(|(other, held)| differ((*node, first), (*other, held))).collect();
@@ -141,7 +141,7 @@ async fn hold(partition: &Partition, addresses: &[String], conns: &mut BTreeMap<
             None => Conn::open(address).await?,
         };
         match timeout(ANSWER_TIMEOUT * 3, read(partition, &mut conn)).await {
-            Err(_) => bail!("{address} does not answer"),
+            Err(_) => bail!("fetch from {address} timed out"),
             Ok(Err(error)) => refused.push(format!("{address}: {error:#}")),
             Ok(Ok(held)) => {
                 conns.insert(address.clone(), conn);
@@ -149,7 +149,7 @@ async fn hold(partition: &Partition, addresses: &[String], conns: &mut BTreeMap<
             }
         }
     }
-    bail!("none of its cores answers as a replica: {}", refused.join("; "))
+    bail!("no core of the node serves the replica: {}", refused.join("; "))
 }
 
 async fn read(partition: &Partition, conn: &mut Conn) -> Result<Held> {
@@ -176,8 +176,8 @@ async fn read(partition: &Partition, conn: &mut Conn) -> Result<Held> {
 impl Held {
     fn take(&mut self, mut batches: &[u8]) -> Result<()> {
         while !batches.is_empty() {
-            let header = Header::parse(batches).context("a batch that it sent")?;
-            let batch = batches.split_off(..header.batch_len).context("a batch that it sent is cut")?;
+            let header = Header::parse(batches).context("parsing a fetched batch")?;
+            let batch = batches.split_off(..header.batch_len).context("fetched batch is truncated")?;
             let mut hasher = DefaultHasher::new();
             batch.hash(&mut hasher);
             let last = header.base_offset + u64::from(header.last_offset_delta);
@@ -198,17 +198,17 @@ async fn fetch(partition: &Partition, offset: u64, conn: &mut Conn) -> Result<(m
     };
     let fetch = Fetch { partitions: vec![wanted], bytes_max: FETCH_BYTES, any_replica: true, ..Fetch::default() };
     conn.send(&encode(Kind::Fetch, Flags::REQUEST, 1, &fetch, 0), &[])?;
-    let frame = timeout(ANSWER_TIMEOUT, conn.frame()).await.context("no answer")??;
+    let frame = timeout(ANSWER_TIMEOUT, conn.frame()).await.context("fetch timed out")??;
     let reply: FetchReply = answer(&frame)?;
-    let [found] = <[_; 1]>::try_from(reply.partitions).map_err(|all| anyhow::anyhow!("{} answers for one partition", all.len()))?;
+    let [found] = <[_; 1]>::try_from(reply.partitions).map_err(|all| anyhow::anyhow!("expected one partition in the fetch response, got {}", all.len()))?;
     match &found.failure {
         // The response carries the log start offset.
-        Some(failure) if found.start_offset > offset => tracing::debug!(message = failure.message, "the beginning is gone"),
+        Some(failure) if found.start_offset > offset => tracing::debug!(message = failure.message, "fetch offset is below the log start offset"),
         Some(failure) => bail!("{}", describe(failure)),
         None => {}
     }
     let payload = frame.payload.freeze();
-    ensure!(payload.len() >= found.len as usize, "it sent less than it said");
+    ensure!(payload.len() >= found.len as usize, "fetch payload is shorter than its declared length");
     Ok((found.clone(), payload.slice(..found.len as usize)))
 }
 

@@ -94,8 +94,8 @@ impl Summary {
         rows.extend([
             ("all nodes", format!("{} killed at once, {} stopped", self.killed_all, self.stopped_all)),
             ("records", format!("{} sent, {} acknowledged, {} read and compared", count(sums.sent), count(sums.acked), count(sums.read))),
-            ("not delivered", format!("{} to topics that come and go{}", count(sums.undelivered), self.why())),
-            ("positions", format!("{} committed", count(sums.commits))),
+            ("not delivered", format!("{} to short-lived topics{}", count(sums.undelivered), self.why())),
+            ("offsets", format!("{} committed", count(sums.commits))),
             ("topics", format!("{} created, {} deleted, {} trims", sums.topics_created, sums.topics_deleted, count(sums.trims))),
             (
                 "replicas",
@@ -106,7 +106,7 @@ impl Summary {
                     show_bytes(self.bytes_compared)
                 ),
             ),
-            ("whole again", format!("p50 {}, max {}", show_ns(self.whole_p50_s * 1e9), show_ns(self.whole_max_s * 1e9))),
+            ("healthy again", format!("p50 {}, max {}", show_ns(self.whole_p50_s * 1e9), show_ns(self.whole_max_s * 1e9))),
             (
                 "time",
                 format!(

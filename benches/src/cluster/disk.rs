@@ -20,7 +20,7 @@ impl SmallDisk {
     /// Creates an image next to `at`, creates the directory `at` and mounts the image there.
     pub(crate) fn new(at: &Path) -> Result<Self> {
         let image = at.with_extension("disk");
-        let doing = || format!("making a small disk at {}; that needs root and loop devices", at.display());
+        let doing = || format!("creating a small disk at {}; this requires root and loop devices", at.display());
         let file = File::create_new(&image).with_context(doing)?;
         file.set_len(BYTES).with_context(doing)?;
         run("mkfs.ext4", &[Path::new("-q"), Path::new("-F"), &image]).with_context(doing)?;
@@ -36,7 +36,7 @@ impl SmallDisk {
     /// Allocates all remaining space.
     pub(crate) fn fill(&self) -> Result<()> {
         let path = self.filler();
-        let mut file = File::create(&path).with_context(|| format!("making {}", path.display()))?;
+        let mut file = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut bytes = BYTES;
         // Halve the allocation size until almost no space is left.
         let mut length = 0;
@@ -52,14 +52,14 @@ impl SmallDisk {
 
     /// Frees the space allocated by `fill`.
     pub(crate) fn empty(&self) -> Result<()> {
-        fs::remove_file(self.filler()).context("giving back the room on a disk")
+        fs::remove_file(self.filler()).context("removing the disk filler file")
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         if let Err(error) = run("umount", &[&self.at]) {
-            tracing::warn!(%error, "a disk is left mounted");
+            tracing::warn!(%error, "failed to unmount disk");
         }
     }
 }

@@ -23,14 +23,14 @@ pub(crate) async fn whole(addresses: &[String], within: Duration) -> Result<()> 
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(what))) => missing.push(format!("{address}: {what}")),
                 Ok(Err(error)) => missing.push(format!("{address}: {error:#}")),
-                Err(_) => missing.push(format!("{address}: no answer within {ANSWER_TIMEOUT:?}")),
+                Err(_) => missing.push(format!("{address}: no response within {ANSWER_TIMEOUT:?}")),
             }
         }
         if missing.is_empty() {
             return Ok(());
         }
         if Instant::now() > until {
-            bail!("the cluster is not whole after {within:?}:\n  {}", missing.join("\n  "));
+            bail!("the cluster is not healthy after {within:?}:\n  {}", missing.join("\n  "));
         }
         sleep(ASK_EVERY).await;
     }
@@ -48,7 +48,7 @@ pub(crate) async fn missing_at(address: &str, nodes: usize) -> Result<Option<Str
 pub(crate) async fn metadata(conn: &mut Conn) -> Result<MetadataReply> {
     conn.ask(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() })
         .await
-        .context("asking where topics live")
+        .context("fetching metadata")
 }
 
 fn missing(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usize) -> Option<String> {
@@ -58,10 +58,10 @@ fn missing(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usiz
         return Some(format!("{up} of {nodes} nodes are up"));
     }
     if cluster.meta_leader == 0 {
-        return Some("nobody leads the meta group".into());
+        return Some("no leader for the meta group".into());
     }
     if !cluster.leaderless.is_empty() {
-        return Some(format!("nobody leads {}", named(&cluster.leaderless)));
+        return Some(format!("no leader for {}", named(&cluster.leaderless)));
     }
     if !cluster.under_replicated.is_empty() {
         return Some(format!("replicas are missing or behind: {}", named(&cluster.under_replicated)));
@@ -71,7 +71,7 @@ fn missing(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usiz
     }
     // Right after the cluster grows, existing topics still need more replicas but are not yet reported as under-replicated.
     let few = metadata.topics.iter().find(|topic| topic.partitions.iter().any(|p| p.replicas.len() < nodes.min(REPLICAS)));
-    few.map(|topic| format!("{} has not got all its replicas", topic.name))
+    few.map(|topic| format!("{} has too few replicas", topic.name))
 }
 
 #[cfg(test)]

@@ -115,7 +115,7 @@ impl Cluster {
         let aside = data.with_extension("lost");
         fs::rename(&data, &aside).with_context(|| format!("moving {} to {}", data.display(), aside.display()))?;
         (member.spec.join, member.spec.replace) = (join, Some(id));
-        let node = member.spec.start().await.context("starting a node in the place of another")?;
+        let node = member.spec.start().await.context("starting a replacement node")?;
         member.state = State::Up(Box::new(node));
         Ok(())
     }
@@ -124,7 +124,7 @@ impl Cluster {
     pub(crate) async fn stop_one(&mut self, number: usize) -> Result<()> {
         match mem::replace(&mut self.members[number].state, State::Down) {
             State::Up(node) => (*node).stop().await,
-            _ => bail!("node {} does not serve", number + 1),
+            _ => bail!("node {} is not running", number + 1),
         }
     }
 
@@ -213,7 +213,7 @@ impl Cluster {
             if let State::Up(node) = &mut member.state
                 && let Some(how) = node.ended()
             {
-                bail!("{} ended by itself: {how}", member.spec.dir.display());
+                bail!("{} exited unexpectedly: {how}", member.spec.dir.display());
             }
         }
         Ok(())
@@ -250,11 +250,11 @@ impl Cluster {
         let reply = health::metadata(&mut Native::new(&self.serving()).any().await?).await?;
         let info = reply.topics.iter().find(|info| info.name == topic).with_context(|| format!("there is no topic {topic}"))?;
         let leader = |partition: &PartitionInfo| {
-            let endpoint = reply.endpoints.get(partition.endpoint as usize).context("metadata names an endpoint that it lacks")?;
+            let endpoint = reply.endpoints.get(partition.endpoint as usize).context("metadata refers to an unknown endpoint")?;
             // Each core has its own port, above the node's shared port.
-            let port = endpoint.port.checked_sub(1 + endpoint.core).context("metadata names a port that cannot be")?;
+            let port = endpoint.port.checked_sub(1 + endpoint.core).context("metadata contains an invalid port")?;
             let address = format!("{}:{port}", endpoint.host);
-            self.addresses().iter().position(|own| *own == address).with_context(|| format!("{address} is none of ours"))
+            self.addresses().iter().position(|own| *own == address).with_context(|| format!("{address} is not a node of this cluster"))
         };
         info.partitions.iter().map(leader).collect()
     }

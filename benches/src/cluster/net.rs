@@ -31,12 +31,12 @@ pub(crate) struct Net {
 impl Net {
     /// Creates a network for `nodes` nodes.
     pub(crate) fn new(nodes: usize) -> Result<Self> {
-        let taken = ip("-o -4 addr").context("looking at the network; is there `ip`, of iproute2?")?;
+        let taken = ip("-o -4 addr").context("listing network addresses; is `ip` from iproute2 installed?")?;
         let free = |subnet: &u8| !taken.contains(&format!(" 198.18.{subnet}."));
-        let subnet = SUBNETS.into_iter().find(free).context("all networks that could be used are taken")?;
+        let subnet = SUBNETS.into_iter().find(free).context("no free subnet")?;
         let mut net = Self { tag: format!("mp{:x}", std::process::id()), subnet, nodes, can_slow: false };
         // After a partial failure, `Drop` removes what was created.
-        net.make().context("making network namespaces; that needs root, and is not needed with --no-netns")?;
+        net.make().context("creating network namespaces; run as root or pass --no-netns")?;
         net.can_slow = net.slow(0).is_ok();
         if net.can_slow {
             net.quicken(0)?;
@@ -137,7 +137,7 @@ impl Drop for Net {
             let _ = ip(&format!("netns del {}", self.namespace(node)));
         }
         if let Err(error) = ip(&format!("link del {}", self.bridge())) {
-            tracing::warn!(%error, "a network may be left behind");
+            tracing::warn!(%error, "failed to remove the network bridge");
         }
     }
 }

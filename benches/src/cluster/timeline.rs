@@ -11,7 +11,7 @@ impl Timeline {
     /// Creates the timeline file in `dir`.
     pub(crate) fn new(dir: &Path) -> Result<Self> {
         let path = dir.join("timeline");
-        File::create(&path).map(Self).with_context(|| format!("making {}", path.display()))
+        File::create(&path).map(Self).with_context(|| format!("creating {}", path.display()))
     }
 
     /// Appends an event with the current time.

@@ -128,7 +128,7 @@ impl Line {
             "measuring" => Self::Begin,
             "measured" => Self::End,
             figures if figures.starts_with('{') => {
-                Self::Figures(serde_json::from_str(figures).with_context(|| format!("reading the figures of a client: {figures}"))?)
+                Self::Figures(serde_json::from_str(figures).with_context(|| format!("parsing the client's report: {figures}"))?)
             }
             _ => Self::Remark,
         })
@@ -140,7 +140,7 @@ impl Said {
     fn check(&self, name: &str) -> Result<()> {
         ensure!(self.failed == 0, "{} records of {name} failed, the last with: {}", self.failed, self.error);
         ensure!(self.missing == 0, "{} records of {name} were acknowledged and not read", self.missing);
-        ensure!(self.error.is_empty(), "{name} says: {}", self.error);
+        ensure!(self.error.is_empty(), "{name} reported an error: {}", self.error);
         ensure!(self.records > 0 && self.ack.count > 0, "no record of {name} was acknowledged in {} s", self.seconds);
         Ok(())
     }
@@ -184,19 +184,19 @@ impl Driver {
         let mut process = Process::spawn(command, &load.cpus).with_context(|| format!("starting the client {}", self.name))?;
         let at_most = load.warm_up + load.duration + BESIDE;
         let done = timeout(at_most, self.listen(&mut process, system)).await;
-        let done = done.with_context(|| format!("it is not done after {at_most:?}")).and_then(|done| done);
-        done.with_context(|| format!("the client {}; the end of its log:\n{}", self.name, tail(&log)))
+        let done = done.with_context(|| format!("timed out after {at_most:?}")).and_then(|done| done);
+        done.with_context(|| format!("client {} failed; the end of its log:\n{}", self.name, tail(&log)))
     }
 
     async fn listen(&self, process: &mut Process, system: &Running) -> Result<Measured> {
-        let mut lines = BufReader::new(process.stdout().context("its output was to be a pipe")?).lines();
+        let mut lines = BufReader::new(process.stdout().context("client stdout is not a pipe")?).lines();
         let pid = process.pid()?;
-        let look = || anyhow::Ok((system.look()?, Usage::look(pid).context("looking at the client")?));
+        let look = || anyhow::Ok((system.look()?, Usage::look(pid).context("reading the client's resource usage")?));
         let (mut begin, mut end) = (None, None);
         let said = loop {
-            let Some(line) = lines.next_line().await.context("reading what it says")? else {
+            let Some(line) = lines.next_line().await.context("reading client output")? else {
                 let status = process.wait(BESIDE).await?;
-                bail!("it ended with {status} and without figures");
+                bail!("client exited with {status} without a report");
             };
             match Line::parse(&line)? {
                 Line::Begin => begin = Some(look()?),
@@ -206,9 +206,9 @@ impl Driver {
             }
         };
         let status = process.wait(BESIDE).await?;
-        ensure!(status.success(), "it ended with {status}");
+        ensure!(status.success(), "client exited with {status}");
         said.check(self.name)?;
-        let ((system_before, driver_before), (system_after, driver_after)) = begin.zip(end).context("it did not say when it measured")?;
+        let ((system_before, driver_before), (system_after, driver_after)) = begin.zip(end).context("client did not print the measurement window markers")?;
         Ok(Measured {
             said,
             system_cpu: system_after.cpu.since(system_before.cpu),

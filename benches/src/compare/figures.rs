@@ -117,7 +117,7 @@ pub(super) fn remarks(rows: &[Row], systems: &[Side], rate: usize) -> Vec<String
         for (n, side) in systems.iter().enumerate() {
             let Some(reached) = row.figure(n).filter(|reached| (reached.median / rate as f64 - 1.0).abs() > OFF_RATE) else { continue };
             let took = row.unit.show(reached.median);
-            out.push(format!("{} took {took} where {rate} were sent ({}): its latencies are those of a queue", side.name, row.name));
+            out.push(format!("{} reached {took} at a target rate of {rate} ({}): its latencies include queueing delay", side.name, row.name));
         }
     }
     out

@@ -61,7 +61,7 @@ const AGAINST_DEFAULTS: Bounds = Bounds { throughput: Some(1.0), p99: Some(1.0),
 
 /// Runs the comparison. All child processes are terminated afterwards, even on failure.
 pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
-    ensure!((8..=1 << 20).contains(&args.record_size), "--record-size goes from 8 bytes to 1 MiB");
+    ensure!((8..=1 << 20).contains(&args.record_size), "--record-size must be between 8 bytes and 1 MiB");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the comparison")?;
     let done = runtime.block_on(async {
         tokio::select! {
@@ -75,10 +75,10 @@ pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -
 }
 
 async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
-    let allowed = sys::cpus_allowed().context("asking which CPUs may be used")?;
+    let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
     let some = |named: &Option<String>| named.as_deref().map_or_else(|| Ok(Vec::new()), |named| cpu_list(named, &allowed));
     let (server_cpus, client_cpus) = (some(&args.server_cpus)?, some(&args.client_cpus)?);
-    progress.set_message("looking for what is needed");
+    progress.set_message("checking dependencies");
     let rivals = systems(args, &server_cpus, allowed.len()).await?;
     let mut scratch = Scratch::new(args.dir.as_deref(), "compare", false)?;
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -159,7 +159,7 @@ fn clients(args: &CompareArgs) -> Result<Vec<Client>> {
         Rival::Nats => &[Client::Java],
     };
     if let Some(client) = args.clients.iter().find(|client| !all.contains(client)) {
-        bail!("this system has no client {}", client.name());
+        bail!("client {} is not supported for this system", client.name());
     }
     Ok(if args.clients.is_empty() { all.to_vec() } else { args.clients.clone() })
 }
@@ -197,7 +197,7 @@ impl Stage<'_> {
         running.create(&topic).await?;
         let mut values = Vec::new();
         for driver in system.drivers() {
-            says(&format!("{} as fast as it goes", driver.name));
+            says(&format!("{} at full speed", driver.name));
             let measured = driver.run(&self.load(&topic, false), &running, &dir).await?;
             values.extend(figures::flood(driver.name, self.args.record_size as usize, &measured));
             said.push((format!("{} at full load", driver.name), measured.said));
@@ -205,19 +205,19 @@ impl Stage<'_> {
         for driver in system.drivers() {
             says("waiting for the disk");
             self.settle().await?;
-            says(&format!("{} at a rate", driver.name));
+            says(&format!("{} at a fixed rate", driver.name));
             let measured = driver.run(&self.load(&topic, true), &running, &dir).await?;
             values.extend(figures::pace(driver.name, &measured));
             said.push((format!("{} at the rate", driver.name), measured.said));
         }
         values.push(Value::new("memory, the most", Unit::Bytes, running.look()?.rss_peak_bytes as f64, Kind::Memory));
         values.push(Value::new("start, until it answers", Unit::S, start.as_secs_f64(), Kind::Start));
-        says("killing it");
+        says("killing");
         running.kill()?;
         let mut running = Running::start(system, &home, &self.server_cpus)?;
         let recovery = running.acknowledges(&topic).await?;
         values.push(Value::new("start after a kill, until the first ack", Unit::S, recovery.as_secs_f64(), Kind::None));
-        says("stopping it");
+        says("stopping");
         running.stop().await?;
         fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
         self.settle().await?;
@@ -240,7 +240,7 @@ impl Stage<'_> {
     /// Syncs the file system and pauses, so that writeback from one load does not slow the next.
     async fn settle(&self) -> Result<()> {
         let dir = File::open(&self.dir).with_context(|| format!("opening {}", self.dir.display()))?;
-        spawn_blocking(move || sys::sync_file_system(&dir)).await.context("the thread that syncs")?.context("syncing the file system")?;
+        spawn_blocking(move || sys::sync_file_system(&dir)).await.context("joining the sync thread")?.context("syncing the file system")?;
         sleep(REST).await;
         Ok(())
     }
@@ -253,7 +253,7 @@ impl Stage<'_> {
             ("records".to_owned(), format!("{} each, JSON events, no keys, not compressed by clients", show_bytes(args.record_size))),
             ("partitions".to_owned(), format!("{}, one replica each, one record to each in turn", args.partitions)),
             ("rounds".to_owned(), format!("{}, of {:?} per load after {:?} of warming up", args.rounds, args.duration, args.warm_up)),
-            ("the rate".to_owned(), format!("{} records/s, whatever the system does", args.rate)),
+            ("the rate".to_owned(), format!("{} records/s, open loop", args.rate)),
             ("CPUs".to_owned(), format!("servers {}, clients {}", cpus(&args.server_cpus), cpus(&args.client_cpus))),
         ];
         for (name, said) in said {

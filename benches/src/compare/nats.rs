@@ -5,7 +5,7 @@
 //! ```text
 //! < INFO {...}
 //! > CONNECT {...}   SUB inbox 1   PUB subject inbox length, payload
-//! < MSG inbox 1 length, payload            or HMSG with status 503: nobody is there to answer
+//! < MSG inbox 1 length, payload            or HMSG with status 503: no responders
 //! ```
 
 use super::{
@@ -109,7 +109,7 @@ impl System for NatsServer {
 
     fn acknowledge(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
         let ack = ask(at, patience, &format!("{}.0", topic.name), b"is anybody there?")?;
-        ensure!(ack["seq"].as_u64().is_some(), "a record is answered with {ack}");
+        ensure!(ack["seq"].as_u64().is_some(), "unexpected publish response: {ack}");
         Ok(())
     }
 
@@ -136,25 +136,25 @@ fn ask(at: SocketAddr, patience: Duration, subject: &str, payload: &[u8]) -> Res
 fn answer(said: &mut impl BufRead) -> Result<Value> {
     for _ in 0..LINES_MAX {
         let mut line = String::new();
-        let read = said.by_ref().take(ANSWER_BYTES_MAX as u64).read_line(&mut line).context("waiting for an answer")?;
-        ensure!(read > 0, "the connection ended before an answer came");
+        let read = said.by_ref().take(ANSWER_BYTES_MAX as u64).read_line(&mut line).context("waiting for a response")?;
+        ensure!(read > 0, "connection closed before a response arrived");
         let line = line.trim_end();
         match line.split(' ').next().unwrap_or_default() {
             "MSG" => {
                 let len: usize = line.rsplit(' ').next().unwrap_or_default().parse().with_context(|| format!("reading `{line}`"))?;
-                ensure!(len <= ANSWER_BYTES_MAX, "an answer of {len} bytes");
+                ensure!(len <= ANSWER_BYTES_MAX, "response too large: {len} bytes");
                 let mut payload = vec![0; len];
-                said.read_exact(&mut payload).context("reading an answer")?;
-                let value: Value = serde_json::from_slice(&payload).context("an answer that is no JSON")?;
-                ensure!(value.get("error").is_none(), "it answers {}", value["error"]);
+                said.read_exact(&mut payload).context("reading a response")?;
+                let value: Value = serde_json::from_slice(&payload).context("response is not valid JSON")?;
+                ensure!(value.get("error").is_none(), "error response: {}", value["error"]);
                 return Ok(value);
             }
-            "HMSG" => bail!("nobody is there to answer yet"),
-            "-ERR" => bail!("it says {line}"),
+            "HMSG" => bail!("no responders yet"),
+            "-ERR" => bail!("server error: {line}"),
             _ => {}
         }
     }
-    bail!("no answer among {LINES_MAX} lines")
+    bail!("no response within {LINES_MAX} lines")
 }
 
 #[cfg(test)]

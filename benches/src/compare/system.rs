@@ -3,7 +3,7 @@
 //! The default probes use the Kafka protocol ([`super::wire`]). A system with another protocol provides its own probes and client.
 //!
 //! ```text
-//! prepare ── start ── answers ── create ── drivers at work ── kill ── start ── acknowledge ── stop
+//! prepare ── start ── ping ── create ── run drivers ── kill ── start ── produce_one ── stop
 //! ```
 //!
 //! A system only supplies its command. [`Running`] executes it, so all systems are started, monitored, killed and stopped in the same way.
@@ -106,7 +106,7 @@ pub(super) struct Home {
 impl Home {
     /// Creates the directory and picks ports that are currently free.
     pub(super) fn new(dir: &Path, ports: u16) -> Result<Self> {
-        fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         Ok(Self { dir: dir.to_owned(), at: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)) })
     }
 
@@ -166,20 +166,20 @@ impl Running {
 
     /// Waits until the server responds and returns the time since its start.
     pub(super) async fn answers(&mut self) -> Result<Duration> {
-        self.until("answers", |system, at| system.answers(at, PROBE_PATIENCE)).await
+        self.until("respond", |system, at| system.answers(at, PROBE_PATIENCE)).await
     }
 
     /// Waits until a record is acknowledged and returns the time since the server's start.
     pub(super) async fn acknowledges(&mut self, topic: &Topic) -> Result<Duration> {
         let topic = topic.clone();
-        self.until("acknowledges a record", move |system, at| system.acknowledge(at, &topic, PROBE_PATIENCE)).await
+        self.until("acknowledge a record", move |system, at| system.acknowledge(at, &topic, PROBE_PATIENCE)).await
     }
 
     /// Creates a topic and waits until it is writable.
     pub(super) async fn create(&mut self, topic: &Topic) -> Result<()> {
         let (made, led) = (topic.clone(), topic.clone());
-        self.until("makes a topic", move |system, at| system.create(at, &made, START_TIMEOUT)).await?;
-        self.until("has a topic ready", move |system, at| system.is_ready(at, &led, PROBE_PATIENCE)).await.map(drop)
+        self.until("create the topic", move |system, at| system.create(at, &made, START_TIMEOUT)).await?;
+        self.until("make the topic writable", move |system, at| system.is_ready(at, &led, PROBE_PATIENCE)).await.map(drop)
     }
 
     /// Retries `probe` until it succeeds, for at most [`START_TIMEOUT`].
@@ -191,15 +191,15 @@ impl Running {
         let (asked, is_so) = (Instant::now(), Arc::new(is_so));
         loop {
             let (system, is_so, at) = (Arc::clone(&self.system), Arc::clone(&is_so), self.home.at());
-            let so = spawn_blocking(move || is_so(&*system, at)).await.context("the thread that asks")?;
+            let so = spawn_blocking(move || is_so(&*system, at)).await.context("joining the probe thread")?;
             let took = self.began.elapsed();
             let Err(why) = so else { return Ok(took) };
-            if let Some(status) = self.process.ended().context("looking at it")? {
+            if let Some(status) = self.process.ended().context("checking the server process")? {
                 bail!("{} ended with {status}; the end of its log:\n{}", self.system.name(), tail(&self.home.log()));
             }
             if asked.elapsed() > START_TIMEOUT {
                 let log = tail(&self.home.log());
-                return Err(why.context(format!("{} does not: it {what}; the end of its log:\n{log}", self.system.name())));
+                return Err(why.context(format!("timed out waiting for {} to {what}; the end of its log:\n{log}", self.system.name())));
             }
             sleep(PROBE_EVERY).await;
         }
@@ -213,7 +213,7 @@ impl Running {
     /// Samples the resource usage of the server process.
     pub(super) fn look(&self) -> Result<Usage> {
         let pid = self.process.pid().with_context(|| format!("{} has ended", self.system.name()))?;
-        Usage::look(pid).with_context(|| format!("looking at the process of {}", self.system.name()))
+        Usage::look(pid).with_context(|| format!("reading the resource usage of {}", self.system.name()))
     }
 
     /// Kills the server with SIGKILL.
@@ -227,7 +227,7 @@ impl Running {
         let status = self.process.stop().await.with_context(|| format!("stopping {name}"))?;
         ensure!(
             status.success() || status.code() == Some(STOPPED_BY_SIGNAL),
-            "{name} was asked to stop and ended with {status}; the end of its log:\n{}",
+            "{name} exited with {status} during shutdown; the end of its log:\n{}",
             tail(&self.home.log())
         );
         Ok(())

@@ -39,7 +39,7 @@ pub(super) const NATS: Artifacts = Artifacts("nats", include_str!("clients/nats.
 pub(super) fn cache_dir() -> Result<PathBuf> {
     let named = |name: &str| env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let cache = named("XDG_CACHE_HOME").or_else(|| named("HOME").map(|home| home.join(".cache")));
-    Ok(cache.context("there is neither HOME nor XDG_CACHE_HOME: name a directory with --cache")?.join("millpond"))
+    Ok(cache.context("neither HOME nor XDG_CACHE_HOME is set: specify a directory with --cache")?.join("millpond"))
 }
 
 /// Jars, and the Java that runs them.
@@ -88,7 +88,7 @@ impl Jars {
 fn check(version: &str) -> Result<()> {
     let is_one =
         version.starts_with(|c: char| c.is_ascii_digit()) && version.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
-    ensure!(is_one, "`{version}` is no version");
+    ensure!(is_one, "invalid version `{version}`");
     Ok(())
 }
 
@@ -137,7 +137,7 @@ async fn fetched(dir: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Res
     let part = dir.with_extension(format!("part-{}", std::process::id()));
     let unmade = Unmade::new(&part)?;
     fill(&part).await?;
-    fs::rename(&part, dir).with_context(|| format!("naming {}", dir.display()))?;
+    fs::rename(&part, dir).with_context(|| format!("renaming to {}", dir.display()))?;
     unmade.done();
     Ok(())
 }
@@ -147,7 +147,7 @@ struct Unmade<'a>(Option<&'a Path>);
 
 impl<'a> Unmade<'a> {
     fn new(dir: &'a Path) -> Result<Self> {
-        fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         Ok(Self(Some(dir)))
     }
 
@@ -161,7 +161,7 @@ impl Drop for Unmade<'_> {
         if let Some(dir) = self.0
             && let Err(error) = fs::remove_dir_all(dir)
         {
-            tracing::warn!(path = %dir.display(), %error, "a directory that is not complete is left behind");
+            tracing::warn!(path = %dir.display(), %error, "failed to remove an incomplete directory");
         }
     }
 }
@@ -184,7 +184,7 @@ async fn says(program: &str, args: &[&str], advice: &str) -> Result<String> {
     command.args(["-c", "exec \"$@\" 2>&1", "sh", program]).args(args.iter().map(OsStr::new));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut process = Process::spawn(command, &[]).context("starting sh")?;
-    let said = said(&mut process, VERSION_TIMEOUT).await.with_context(|| format!("asking {program} for its version"))?;
+    let said = said(&mut process, VERSION_TIMEOUT).await.with_context(|| format!("querying the version of {program}"))?;
     let status = process.wait(VERSION_TIMEOUT).await?;
     if !status.success() {
         bail!("`{program}` is missing or does not work ({}): {advice}", said.trim());
@@ -193,17 +193,17 @@ async fn says(program: &str, args: &[&str], advice: &str) -> Result<String> {
 }
 
 async fn said(process: &mut Process, at_most: Duration) -> Result<String> {
-    let mut out = process.stdout().context("its output was to be a pipe")?;
+    let mut out = process.stdout().context("stdout is not a pipe")?;
     let mut said = Vec::new();
-    timeout(at_most, out.read_to_end(&mut said)).await.with_context(|| format!("it is not done after {at_most:?}"))??;
+    timeout(at_most, out.read_to_end(&mut said)).await.with_context(|| format!("timed out after {at_most:?}"))??;
     Ok(String::from_utf8_lossy(&said).into_owned())
 }
 
 /// Parses the output of `javac -version` into the full and the major version.
 fn version_of(said: &str) -> Result<(String, u32)> {
-    let version = said.lines().find_map(|line| line.strip_prefix("javac ")).with_context(|| format!("javac says: {}", said.trim()))?;
+    let version = said.lines().find_map(|line| line.strip_prefix("javac ")).with_context(|| format!("unexpected javac output: {}", said.trim()))?;
     let digits = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
-    Ok((version.trim().to_owned(), digits.parse().with_context(|| format!("`{version}` is no version of Java"))?))
+    Ok((version.trim().to_owned(), digits.parse().with_context(|| format!("invalid Java version `{version}`"))?))
 }
 
 #[cfg(test)]

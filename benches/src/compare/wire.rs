@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! frame     | len i32 | key i16 | version i16 | number i32 | client id: len i16, bytes | body ... |
-//! answer    | len i32 | number i32 | body ... |                  integers are big-endian
+//! response  | len i32 | number i32 | body ... |                  integers are big-endian
 //! ```
 //!
 //! The versions have no tagged fields and are supported by all current brokers: Metadata 1, CreateTopics 4, Produce 7.
@@ -68,9 +68,9 @@ pub(super) fn create(at: SocketAddr, topic: &Topic, patience: Duration) -> Resul
     let mut answer = Answer(&answer);
     // The throttle time, and how many topics.
     let (_, topics) = (answer.int()?, answer.int()?);
-    ensure!(topics == 1, "one topic was asked for, and {topics} are answered");
+    ensure!(topics == 1, "expected one topic in the response, got {topics}");
     let (name, code) = (answer.text()?, answer.short()?);
-    ensure!(code == 0 || code == TOPIC_ALREADY_EXISTS, "topic {name} is refused with error {code}");
+    ensure!(code == 0 || code == TOPIC_ALREADY_EXISTS, "creating topic {name} failed with error {code}");
     Ok(())
 }
 
@@ -98,7 +98,7 @@ pub(super) fn acknowledge(at: SocketAddr, topic: &Topic, patience: Duration) -> 
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let mut batch = Builder::new(Compression::None, PROBE_BYTES);
     batch.append(now.as_millis() as i64, None, Some(b"is anybody there?"), NO_HEADERS);
-    let batch = batch.build(None).context("making a batch")?;
+    let batch = batch.build(None).context("building a batch")?;
     let mut body = Body::default();
     // No transactional id, acks=all, and the timeout.
     body.short(-1).short(-1).int(i32::try_from(patience.as_millis())?);
@@ -106,7 +106,7 @@ pub(super) fn acknowledge(at: SocketAddr, topic: &Topic, patience: Duration) -> 
     body.0.extend_from_slice(&batch);
     let answer = ask(at, patience, PRODUCE, &body.0)?;
     let code = Answer(&answer).produced()?;
-    ensure!(code == 0, "a record is refused with error {code}");
+    ensure!(code == 0, "produce failed with error {code}");
     Ok(())
 }
 
@@ -114,12 +114,12 @@ fn ask(at: SocketAddr, patience: Duration, (key, version): (i16, i16), body: &[u
     let mut stream = connect(at, patience)?;
     stream.write_all(&frame(key, version, body)).context("sending a request")?;
     let mut head = [0; 8];
-    stream.read_exact(&mut head).context("waiting for an answer")?;
+    stream.read_exact(&mut head).context("waiting for a response")?;
     let (len, _number) = head.split_at(4);
     let len = u32::from_be_bytes(len.try_into().unwrap_or_default()) as usize;
-    ensure!((4..=ANSWER_BYTES_MAX).contains(&len), "an answer of {len} bytes");
+    ensure!((4..=ANSWER_BYTES_MAX).contains(&len), "invalid response length: {len} bytes");
     let mut answer = vec![0; len - 4];
-    stream.read_exact(&mut answer).context("reading an answer")?;
+    stream.read_exact(&mut answer).context("reading a response")?;
     Ok(answer)
 }
 
@@ -170,7 +170,7 @@ struct Answer<'a>(&'a [u8]);
 
 impl<'a> Answer<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8]> {
-        let Some((taken, rest)) = self.0.split_at_checked(len) else { bail!("an answer ends too early") };
+        let Some((taken, rest)) = self.0.split_at_checked(len) else { bail!("response is truncated") };
         self.0 = rest;
         Ok(taken)
     }
@@ -190,7 +190,7 @@ impl<'a> Answer<'a> {
     /// Reads a nullable string; null is returned as empty.
     fn text(&mut self) -> Result<&'a str> {
         let len = usize::try_from(self.short()?).unwrap_or(0);
-        std::str::from_utf8(self.take(len)?).context("an answer has text that is none")
+        std::str::from_utf8(self.take(len)?).context("response contains invalid UTF-8")
     }
 
     /// Skips an array of 32-bit integers.
@@ -214,7 +214,7 @@ impl<'a> Answer<'a> {
         self.brokers()?;
         // The controller, and how many topics.
         let (_, topics) = (self.int()?, self.int()?);
-        ensure!(topics == 1, "one topic was asked for, and {topics} are answered");
+        ensure!(topics == 1, "expected one topic in the response, got {topics}");
         let (code, name, _is_internal) = (self.short()?, self.text()?, self.byte()?);
         ensure!(code == 0, "topic {name} has error {code}");
         let mut led = 0;
@@ -233,7 +233,7 @@ impl<'a> Answer<'a> {
         let topics = self.int()?;
         self.text()?;
         let partitions = self.int()?;
-        ensure!(topics == 1 && partitions == 1, "one batch was sent, and {topics} topics of {partitions} partitions are answered");
+        ensure!(topics == 1 && partitions == 1, "expected one partition in the produce response, got {topics} topics and {partitions} partitions");
         self.int()?;
         self.short()
     }

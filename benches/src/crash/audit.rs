@@ -21,7 +21,7 @@ pub(crate) async fn audit(client: &Client, shared: &Shared) -> Result<()> {
     }
     let groups = shared.ledger().groups();
     for group in groups {
-        let positions = client.admin().positions(&group).await.with_context(|| format!("asking for positions of {group}"))?;
+        let positions = client.admin().positions(&group).await.with_context(|| format!("fetching committed offsets of {group}"))?;
         let mut ledger = shared.ledger();
         let found: BTreeMap<String, u64> =
             positions.into_iter().map(|((topic, partition), offset)| (ledger.label(&topic, partition), offset)).collect();

@@ -95,7 +95,7 @@ async fn rounds(args: &CrashArgs, common: &Common, seed: u64) -> Result<Summary>
 
 fn failure(seed: u64, summary: &Summary, dir: &Path) -> String {
     let round = summary.rounds + 1;
-    format!("seed {seed}, round {round}; the data is in {}; again: `millpond bench crash --seed {seed} --rounds {round}`", dir.display())
+    format!("seed {seed}, round {round}; the data is in {}; to reproduce: `millpond bench crash --seed {seed} --rounds {round}`", dir.display())
 }
 
 fn bar(rounds: u64, quiet: bool) -> ProgressBar {
@@ -166,12 +166,12 @@ impl Era {
             anyhow::Ok(())
         };
         let rested = timeout(REST_TIMEOUT, resting).await;
-        rested.map_err(|_| anyhow::anyhow!("not done {REST_TIMEOUT:?} after the restart: {}", names.join(", ")))??;
+        rested.map_err(|_| anyhow::anyhow!("workers still running {REST_TIMEOUT:?} after the restart: {}", names.join(", ")))??;
         // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
-        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the check did not end")??;
+        timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the audit timed out")??;
         if let Some(how) = self.node.as_mut().and_then(Node::ended) {
-            bail!("the server ended by itself: {how}");
+            bail!("the server exited unexpectedly: {how}");
         }
         self.look_into_log()?;
         let ledger = self.shared.ledger();
@@ -195,7 +195,7 @@ impl Era {
 
     /// Kills the server, sometimes again during recovery, then restarts it and waits until it is ready.
     async fn crash(&mut self, summary: &mut Summary) -> Result<()> {
-        self.node.take().context("a server was started")?.kill()?;
+        self.node.take().context("no server is running")?.kill()?;
         summary.kills += 1;
         while self.dice.random_bool(0.2) {
             let launch = self.spec.launch()?;
@@ -220,14 +220,14 @@ impl Era {
         let text = String::from_utf8_lossy(&text);
         let bad = text.lines().find(|line| line.contains("panicked") || line.contains(" ERROR "));
         if let Some(line) = bad {
-            bail!("the server's log says: {line}");
+            bail!("error in server log: {line}");
         }
         Ok(())
     }
 
     /// Stops the server, which must shut down cleanly.
     async fn end(mut self) -> Result<Sums> {
-        self.node.take().context("a server was started")?.stop().await?;
+        self.node.take().context("no server is running")?.stop().await?;
         self.look_into_log()?;
         Ok(self.shared.ledger().sums)
     }

@@ -54,7 +54,7 @@ impl Summary {
         let rows = [
             ("kills", format!("{} in {} rounds, {} of them during recovery", self.kills, self.rounds, self.kills_in_recovery)),
             ("records", format!("{} sent, {} acknowledged, {} read and compared", count(sums.sent), count(sums.acked), count(sums.read))),
-            ("positions", format!("{} committed", count(sums.commits))),
+            ("offsets", format!("{} committed", count(sums.commits))),
             ("topics", format!("{} created, {} deleted, {} trims", sums.topics_created, sums.topics_deleted, count(sums.trims))),
             ("recovery", format!("p50 {}, max {}", show_ns(self.recovery_p50_s * 1e9), show_ns(self.recovery_max_s * 1e9))),
             ("time", format!("{:.0} s, seed {}", self.seconds, self.seed)),

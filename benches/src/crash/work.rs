@@ -146,13 +146,13 @@ pub(crate) async fn hire(server: &str, shared: &Shared, dice: &mut SmallRng, cre
     for (topic, _) in &topics {
         let client = connect(format!("reader-{topic}")).await?;
         let consumer = client.consumer().topics([*topic]).start(Position::Earliest).offset_reset(OffsetReset::Earliest);
-        let consumer = consumer.build().await.context("making a reader")?;
+        let consumer = consumer.build().await.context("creating a consumer")?;
         hire(format!("reader of {topic}"), dice, Job::Read { consumer, next: BTreeMap::new() });
     }
     for number in 0..crew.members {
         let client = connect(format!("member-{number}")).await?;
         let consumer = client.consumer().group("inside").topics([GROUPED]).offset_reset(OffsetReset::Earliest);
-        let consumer = consumer.auto_commit(None).build().await.context("making a member")?;
+        let consumer = consumer.auto_commit(None).build().await.context("creating a group member")?;
         hire(format!("member {number}"), dice, Job::Group { consumer, partitions: crew.partitions, is_alone: crew.members == 1 });
     }
     hire("watcher".into(), dice, Job::Watch(connect("watcher".into()).await?));
@@ -178,7 +178,7 @@ async fn producer(client: &Client, dice: &mut SmallRng, acks: Acks, once: bool) 
     let compression = all[dice.random_range(0..all.len())];
     let batch_bytes = [1024, 4096, 16 << 10, 256 << 10][dice.random_range(0..4)];
     let building = client.producer().acks(acks).idempotent(once).compression(compression).batch_bytes(batch_bytes);
-    building.buffer_bytes(1 << 20).build().await.context("making a producer")
+    building.buffer_bytes(1 << 20).build().await.context("creating a producer")
 }
 
 impl Worker {
@@ -361,7 +361,7 @@ async fn watch_positions(client: &Client, shared: &Shared, dice: &mut SmallRng) 
                     let told: BTreeMap<String, u64> = positions.into_iter().map(|((t, p), offset)| (ledger.label(&t, p), offset)).collect();
                     acked.iter().for_each(|(label, committed)| ledger.told(group, label, told.get(label).copied(), *committed));
                 }
-                Err(error) => shared.wrong("a look at positions", &error),
+                Err(error) => shared.wrong("fetching committed offsets", &error),
             }
         }
         sleep(dice.random_range(5..50) * MS).await;
@@ -380,7 +380,7 @@ async fn commit(client: &Client, last: &mut u64, shared: &Shared, dice: &mut Sma
             let began = Instant::now();
             match client.admin().commit_positions("outside", vec![position]).await {
                 Ok(()) => shared.ledger().committed("outside", &label, offset, began.elapsed()),
-                Err(error) => shared.wrong("a commit from outside", &error),
+                Err(error) => shared.wrong("committing an offset without membership", &error),
             }
             *last = offset;
         }

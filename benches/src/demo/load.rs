@@ -61,7 +61,7 @@ pub(super) async fn load(
     bar: ProgressBar,
 ) -> Result<Vec<Way>> {
     let building = client.producer().batch_bytes(BATCH_BYTES).buffer_bytes(BUFFER_BYTES).delivery_timeout(Duration::from_secs(300));
-    let producer = building.build().await.context("making a producer")?;
+    let producer = building.build().await.context("creating a producer")?;
     let mut waiting = JoinSet::new();
     let mut lanes = Vec::new();
     for _ in 0..partitions {
@@ -76,7 +76,7 @@ pub(super) async fn load(
         let handed = Instant::now();
         let delivery = producer.send(record.header(NUMBER, &number)).await.with_context(|| format!("sending record {n}"))?;
         counts.handed.fetch_add(1, Ordering::Relaxed);
-        let lane = lanes.get(delivery.partition() as usize).context("a partition that was not asked for")?;
+        let lane = lanes.get(delivery.partition() as usize).context("record was assigned to an unexpected partition")?;
         if lane.send((n, handed, delivery)).is_err() {
             // The ack task has failed; its error is returned below.
             break;

@@ -140,7 +140,7 @@ async fn load(stage: &mut Stage, flights: &Arc<Vec<Flight>>, partitions: usize, 
         killed = kill(stage, victim, &counts, &bar, voice) => killed?,
         done = &mut loading => {
             done.context("loading")??;
-            bail!("all {} records were acknowledged before the server could be killed: too few", flights.len());
+            bail!("too few records: all {} were acknowledged before the server could be killed", flights.len());
         }
     };
     // In a cluster, the write phase may finish before this server is ready again.
@@ -172,7 +172,7 @@ async fn read_back(source: Source, flights: &[Flight], loaded: &Loaded, partitio
     let ends = (0..partitions).map(|p| acks.iter().filter(|ack| ack.partition == p).count() as u64);
     let offset = ends.min().unwrap_or_default() / 2;
     let time_ms = flights[flights.len() * 3 / 4].time_ms;
-    let date = jiff::Timestamp::from_millisecond(time_ms).context("a time that is none")?;
+    let date = jiff::Timestamp::from_millisecond(time_ms).context("invalid timestamp")?;
     let ways = [
         ("everything".to_owned(), Position::Earliest, vec![0; partitions as usize]),
         (format!("from offset {offset}"), Position::Offset(offset), vec![offset; partitions as usize]),

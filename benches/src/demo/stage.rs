@@ -77,7 +77,7 @@ impl Stage {
     pub(super) async fn leader(&self) -> Result<usize> {
         match self {
             Self::One { .. } => Ok(0),
-            Self::Many(cluster) => cluster.leaders(TOPIC).await?.first().copied().context("the topic has partitions"),
+            Self::Many(cluster) => cluster.leaders(TOPIC).await?.first().copied().context("the topic has no partitions"),
         }
     }
 
@@ -89,7 +89,7 @@ impl Stage {
     /// Kills a server with SIGKILL.
     pub(super) async fn kill(&mut self, number: usize) -> Result<()> {
         match self {
-            Self::One { node, .. } => node.take().context("it was started")?.kill(),
+            Self::One { node, .. } => node.take().context("no server is running")?.kill(),
             Self::Many(cluster) => cluster.kill(number).await,
         }
     }
@@ -123,7 +123,7 @@ impl Stage {
     pub(super) async fn check(&mut self) -> Result<()> {
         match self {
             Self::One { node, .. } => match node.as_mut().and_then(|node| node.ended()) {
-                Some(how) => bail!("the server ended by itself: {how}"),
+                Some(how) => bail!("the server exited unexpectedly: {how}"),
                 None => Ok(()),
             },
             Self::Many(cluster) => cluster.look().await,

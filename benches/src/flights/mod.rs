@@ -105,7 +105,7 @@ fn lines(mut from: impl BufRead, max: usize) -> Result<Vec<Flight>> {
         let time: jiff::Timestamp = head.ts.parse().with_context(|| format!("the time in line {}", flights.len() + 1))?;
         flights.push(Flight { time_ms: time.as_millisecond(), key: head.key.into(), line: text.into() });
     }
-    ensure!(!flights.is_empty(), "there are none");
+    ensure!(!flights.is_empty(), "the input contains no flights");
     Ok(flights)
 }
 

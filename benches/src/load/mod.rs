@@ -234,7 +234,7 @@ fn on_thread<W: Work>(
         let until = window.to + plan.duration + PATIENCE;
         match tokio::time::timeout_at(until.into(), measured).await {
             Ok(measured) => measured.map(Some),
-            Err(_) => bail!("a request was not answered within {PATIENCE:?} after the end of the run"),
+            Err(_) => bail!("a request got no response within {PATIENCE:?} after the end of the run"),
         }
     })
 }

@@ -82,7 +82,7 @@ impl Gaps {
 
 /// Dispatches send times until the window ends, and records each dispatch delay in `late`.
 pub(super) async fn hand_out(mut gaps: Gaps, window: Window, connections: Vec<Rc<Due>>, late: Rc<RefCell<Histogram<u64>>>) -> Result<()> {
-    let timer = Timer::new().context("making a timer")?;
+    let timer = Timer::new().context("creating a timer")?;
     let (mut at_ns, mut n) = (gaps.next_ns(), 0_u64);
     'all: loop {
         let now = Instant::now();

@@ -229,9 +229,9 @@ impl<S> Produce<S> {
     pub fn check(&self) -> Result<()> {
         ensure!(self.connections >= 1 && !self.topics.is_empty(), "a run needs a connection and a topic");
         if let Pace::Closed { in_flight } = self.pace {
-            ensure!((1..=100_000).contains(&in_flight), "a window goes from 1 to 100,000 requests");
+            ensure!((1..=100_000).contains(&in_flight), "requests in flight must be between 1 and 100,000");
         }
-        ensure!(self.bytes_all.is_none() || matches!(self.pace, Pace::Closed { .. }), "only a closed loop sends a number of bytes");
+        ensure!(self.bytes_all.is_none() || matches!(self.pace, Pace::Closed { .. }), "a byte limit requires a closed loop");
         Ok(())
     }
 }

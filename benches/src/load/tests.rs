@@ -22,7 +22,7 @@ fn produce(mock: &Mock, connections: usize, pace: Pace) -> Produce<Native> {
     let system = Native::new(std::slice::from_ref(&mock.address));
     let topic = Topic { name: "t".into(), partitions: 3 };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(system.create(&topic)).expect("the mock takes it");
+    runtime.block_on(system.create(&topic)).expect("the mock creates the topic");
     Produce {
         system,
         topics: vec![topic],
@@ -93,7 +93,7 @@ fn repeated_reads_fill_the_window() {
         stamps: None,
     };
     let read = run(&read, &plan(200 * MS), |_| ()).expect("it runs").requests.totals();
-    assert!(read.bytes > 300_000, "more than it holds: {read:?}");
+    assert!(read.bytes > 300_000, "expected to read the log several times: {read:?}");
 }
 
 #[test]

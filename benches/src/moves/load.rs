@@ -171,7 +171,7 @@ impl Load {
             None => Ok(()),
             Some(ended) => {
                 ended.context("a writer")??;
-                bail!("a writer has ended before it should")
+                bail!("a writer exited unexpectedly")
             }
         }
     }
@@ -195,7 +195,7 @@ impl Writer {
         let (key, value) = (key(id), value(&self.label, id));
         let record = ProducerRecord::to(TOPIC).partition(self.partition).timestamp_ms(time_ms(id)).value(&value);
         let record = if let Some(key) = &key { record.key(key) } else { record };
-        Ok((id, self.producer.send(record).await.context("handing a record over")?, value.len() as u64))
+        Ok((id, self.producer.send(record).await.context("sending a record")?, value.len() as u64))
     }
 
     /// Sends `bytes` bytes at full speed.
@@ -229,7 +229,7 @@ impl Writer {
                 let now = Instant::now();
                 let counts = if now > due.into_std() + LATE { due.into_std() } else { now };
                 let (id, delivery, _) = self.send().await?;
-                sent.send((counts, id, delivery)).await.context("nobody waits for acks")?;
+                sent.send((counts, id, delivery)).await.context("the ack receiver has stopped")?;
                 due += every;
             }
         };
@@ -244,7 +244,7 @@ impl Writer {
             let now = Instant::now();
             let pause = now.saturating_duration_since(last.max(sent));
             if pause > PAUSE_TOLD {
-                self.watch.timeline.say(&format!("partition {} stood still for {pause:.1?}", self.partition))?;
+                self.watch.timeline.say(&format!("partition {} stalled for {pause:.1?}", self.partition))?;
             }
             let mut measured = self.watch.measured();
             record(&mut measured.latency, now - sent);
@@ -270,11 +270,11 @@ impl Writer {
 async fn follow(servers: String, watch: Watch, mut goes: watch::Receiver<bool>) -> Result<()> {
     let client = Client::builder().bootstrap(&servers).client_id("reader").connect().await?;
     let consumer = client.consumer().topics([TOPIC]).start(Position::Latest).offset_reset(OffsetReset::Earliest);
-    let mut consumer = consumer.build().await.context("making a reader")?;
+    let mut consumer = consumer.build().await.context("creating a consumer")?;
     let mut next = std::collections::BTreeMap::<u32, u64>::new();
     loop {
         let record = tokio::select! {
-            record = consumer.next() => record.context("the reader has come to an end")?,
+            record = consumer.next() => record.context("the consumer stream ended unexpectedly")?,
             _ = goes.wait_for(|goes| !goes) => return Ok(()),
         };
         let record = match record {

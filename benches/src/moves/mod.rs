@@ -45,7 +45,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs the benchmark. The servers are always terminated; the directory is kept if a check failed.
 pub(crate) fn run(args: &MovesArgs, common: &Common) -> Result<()> {
     let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the test of moves")?;
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the moves benchmark")?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = moves(args, common) => done,
@@ -128,7 +128,7 @@ impl Test {
         let watch = Watch::new(Arc::clone(&timeline));
         watch.shared.ledger().creating(TOPIC);
         let topic = NewTopic::new(TOPIC).partitions(u32::try_from(args.partitions)?).set("retention.ms", "-1");
-        admin.create_topic(topic).await.context("making a topic")?;
+        admin.create_topic(topic).await.context("creating the topic")?;
         watch.shared.ledger().created(TOPIC);
         cluster.whole(WHOLE_TIMEOUT).await?;
         if !common.quiet {
@@ -160,7 +160,7 @@ impl Test {
             self.cluster.stop_one(number).await?;
             self.timeline.say(&format!("node {id} is started"))?;
             self.cluster.up().await?;
-            self.timeline.say(&format!("node {id} serves"))?;
+            self.timeline.say(&format!("node {id} is ready"))?;
             self.settle(&mut phase).await.with_context(|| format!("after a restart of node {id}"))?;
         }
         self.ends("drain and restart", Wanted::NoPause, phase)
@@ -204,7 +204,7 @@ impl Test {
         self.timeline.say(&format!("node {id} is stopped"))?;
         self.cluster.stop_one(number).await?;
         self.cluster.forget(number);
-        self.settle(&mut phase).await.with_context(|| format!("after node {id} was taken out"))?;
+        self.settle(&mut phase).await.with_context(|| format!("after node {id} was decommissioned"))?;
         self.ends("decommission", Wanted::Even, phase)
     }
 
@@ -215,8 +215,8 @@ impl Test {
         self.load.end().await?;
         let servers = self.cluster.addresses().join(",");
         let auditor = work::auditor(&servers, REQUEST_TIMEOUT).await?;
-        timeout(AUDIT_TIMEOUT, audit::audit(&auditor, &self.watch.shared)).await.context("the check did not end")??;
-        let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0])).await.context("comparing did not end")??;
+        timeout(AUDIT_TIMEOUT, audit::audit(&auditor, &self.watch.shared)).await.context("the audit timed out")??;
+        let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0])).await.context("the replica comparison timed out")??;
         self.cluster.look().await?;
         self.cluster.stop().await?;
         self.summary.checked(&self.watch.shared.ledger(), &compared);
@@ -224,7 +224,7 @@ impl Test {
     }
 
     fn id(&self, number: usize) -> Result<u64> {
-        self.cluster.ids().get(number).copied().flatten().with_context(|| format!("node {} does not serve", number + 1))
+        self.cluster.ids().get(number).copied().flatten().with_context(|| format!("node {} is not running", number + 1))
     }
 
     fn tell(&self, what: &str) {
@@ -259,7 +259,7 @@ impl Test {
         let doing = || format!("running `millpond {}`", words.join(" "));
         let out = out.with_context(doing)?.with_context(doing)?;
         ensure!(out.status.success(), "{}: {}", doing(), String::from_utf8_lossy(&out.stderr).trim());
-        self.timeline.say("that is done")
+        self.timeline.say("command finished")
     }
 
     /// Waits until the cluster is healthy and leadership is stable. Measurements count up to the last observed change.
@@ -276,7 +276,7 @@ impl Test {
             rest.add(&self.watch.take());
             self.meter.read(&self.cluster);
             if missing.is_some() || now.is_empty() || now != leaders {
-                self.timeline.say(&format!("led by {now:?}; missing: {}", missing.as_deref().unwrap_or("nothing")))?;
+                self.timeline.say(&format!("leaders: {now:?}; problem: {}", missing.as_deref().unwrap_or("none")))?;
                 (leaders, since) = (now, Instant::now());
                 phase.busy.add(&std::mem::take(&mut rest));
             }
@@ -287,8 +287,8 @@ impl Test {
             }
             ensure!(
                 began.elapsed() < WHOLE_TIMEOUT,
-                "not whole after {WHOLE_TIMEOUT:?}: {}",
-                missing.unwrap_or("leads come and go".into())
+                "cluster not healthy after {WHOLE_TIMEOUT:?}: {}",
+                missing.unwrap_or("leadership keeps changing".into())
             );
         }
     }

@@ -191,7 +191,7 @@ impl Summary {
             count(sums.read),
             count(self.replicas_compared),
             show_bytes(self.bytes_compared),
-            if self.differences == 0 { "nothing lost, repeated, reordered or changed" } else { "something is wrong" }
+            if self.differences == 0 { "nothing lost, repeated, reordered or changed" } else { "differences found" }
         );
         out
     }

@@ -53,7 +53,7 @@ pub(crate) struct NodeSpec {
 impl NodeSpec {
     /// Creates a spec with currently free ports. `cores` is the value of `millpond serve --cores` and defaults to all.
     pub(crate) fn new(program: Option<&Path>, dir: &Path, cores: Option<&str>) -> Result<Self> {
-        let allowed = sys::cpus_allowed().context("asking which CPUs may be used")?;
+        let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let count = cpus(cores.unwrap_or("all"), &allowed)?.len();
         let program = match program {
             Some(program) => program.to_owned(),
@@ -86,7 +86,7 @@ impl NodeSpec {
 
     /// Spawns the server without waiting for it to recover and become ready.
     pub(crate) fn launch(&self) -> Result<Launch> {
-        fs::create_dir_all(&self.dir).with_context(|| format!("making {}", self.dir.display()))?;
+        fs::create_dir_all(&self.dir).with_context(|| format!("creating {}", self.dir.display()))?;
         let log = self.log();
         let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
         let mut command = match &self.netns {
@@ -125,7 +125,7 @@ impl NodeSpec {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let began = Instant::now();
         let mut process = Process::spawn(command, &[]).with_context(|| format!("starting {}", self.program.display()))?;
-        let stdout = process.stdout().context("its output was to be a pipe")?;
+        let stdout = process.stdout().context("server stdout is not a pipe")?;
         Ok(Launch { process, lines: BufReader::new(stdout).lines(), log, began })
     }
 
@@ -152,11 +152,11 @@ impl Launch {
         let why = match said {
             Ok(Ok(Some(line))) => match serde_json::from_str::<Ready>(&line) {
                 Ok(Ready { node_id }) => return Ok(Node { process: self.process, id: node_id, _lines: self.lines, took }),
-                Err(_) => format!("it said: {line}"),
+                Err(_) => format!("unexpected output: {line}"),
             },
-            Ok(Ok(None)) => "it ended".to_owned(),
+            Ok(Ok(None)) => "the process exited".to_owned(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("it does not serve after {START_TIMEOUT:?}; its threads: {}", self.process.threads()),
+            Err(_) => format!("not ready after {START_TIMEOUT:?}; threads: {}", self.process.threads()),
         };
         self.process.kill()?;
         bail!("the server did not start: {why}; the end of its log:\n{}", tail(&self.log))
@@ -195,7 +195,7 @@ impl Node {
     /// Stops the server with SIGTERM and waits for it to exit.
     pub(crate) async fn stop(self) -> Result<()> {
         let status = self.process.stop().await.context("stopping the server")?;
-        ensure!(status.success(), "the server was asked to stop and ended with {status}");
+        ensure!(status.success(), "the server exited with {status} during shutdown");
         Ok(())
     }
 
@@ -206,12 +206,12 @@ impl Node {
 
     /// Resumes the server with SIGCONT.
     pub(crate) fn resume(&self) -> Result<()> {
-        sys::resume(self.pid()?).context("letting the server go on")
+        sys::resume(self.pid()?).context("resuming the server")
     }
 
     /// Returns the process id.
     pub(crate) fn pid(&self) -> Result<u32> {
-        self.process.pid().context("looking for the server")
+        self.process.pid().context("getting the server's pid")
     }
 
     /// Returns a description of the exit status if the server has exited.
@@ -234,7 +234,7 @@ pub(crate) fn free_ports(count: u16) -> Result<u16> {
             return Ok(first);
         }
     }
-    bail!("no {count} ports in a row are free on 127.0.0.1")
+    bail!("cannot find {count} consecutive free ports on 127.0.0.1")
 }
 
 /// A working directory, removed on drop unless `keep` is set.
@@ -248,9 +248,9 @@ impl Scratch {
     /// Uses `dir`, which must be empty or missing, or creates a directory in the current one.
     pub(crate) fn new(dir: Option<&Path>, name: &str, keep: bool) -> Result<Self> {
         let path = dir.map_or_else(|| PathBuf::from(format!("millpond-{name}-{}", std::process::id())), Path::to_owned);
-        fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
-        let mut inside = fs::read_dir(&path).with_context(|| format!("looking into {}", path.display()))?;
-        ensure!(inside.next().is_none(), "{} is not empty; name an empty directory, or one that is not there", path.display());
+        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
+        let mut inside = fs::read_dir(&path).with_context(|| format!("listing {}", path.display()))?;
+        ensure!(inside.next().is_none(), "{} is not empty; specify an empty or nonexistent directory", path.display());
         Ok(Self { path, keep })
     }
 
@@ -269,7 +269,7 @@ impl Drop for Scratch {
         if !self.keep
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "a directory is left behind");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove directory");
         }
     }
 }
@@ -288,8 +288,8 @@ pub(crate) async fn interrupted() -> &'static str {
     }
     tokio::select! {
         () = one(&mut int) => "interrupted",
-        () = one(&mut term) => "told to stop",
-        () = one(&mut hup) => "the terminal has gone",
+        () = one(&mut term) => "received SIGTERM",
+        () = one(&mut hup) => "received SIGHUP",
     }
 }
 

@@ -124,9 +124,9 @@ fn latencies(runs: &[&Run]) -> String {
     let mut lines = Vec::new();
     for run in runs.iter().filter(|run| run.latency.count > 0) {
         lines.push(curve(run.name.clone(), &run.latency));
-        lines.extend(run.end_to_end.as_ref().map(|way| curve(format!("{}: to the reader's hands", run.name), way)));
+        lines.extend(run.end_to_end.as_ref().map(|way| curve(format!("{}: end to end", run.name), way)));
     }
-    let x = Axis { label: "share of requests that were at least as fast", log: true, show: &percentile };
+    let x = Axis { label: "percentile", log: true, show: &percentile };
     titled("Latency from the intended send time", &plot(&x, &Axis { label: "latency", log: true, show: &NS }, &lines))
 }
 
@@ -172,8 +172,8 @@ fn limits(limits: &[Limit]) -> String {
         let figures = [
             (format!("write {bytes}, fdatasync, one after the other"), &limit.one_by_one),
             (format!("{} × {bytes} as one write, fdatasync", limit.writers), &limit.gathered),
-            (format!("{} × {bytes} side by side, fdatasync", limit.writers), &limit.side_by_side),
-            ("read in order".to_owned(), &limit.read),
+            (format!("{} × {bytes} concurrently, fdatasync", limit.writers), &limit.side_by_side),
+            ("sequential read".to_owned(), &limit.read),
         ];
         for (name, figure) in figures.iter().filter(|(_, figure)| figure.latency.count > 0) {
             let times = [figure.latency.p50_ns, figure.latency.p99_ns, figure.latency.max_ns].map(|ns| show_ns(ns as f64));

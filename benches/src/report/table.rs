@@ -102,7 +102,7 @@ fn runs(runs: &[Run]) -> String {
             flushes.unwrap_or_default(),
         ]);
         if let Some(way) = &run.end_to_end {
-            let name = format!("  to the reader's hands ({})", show_count(way.count as f64));
+            let name = format!("  end to end ({})", show_count(way.count as f64));
             let times = [way.p50_ns, way.p99_ns, way.p999_ns, way.max_ns].map(|ns| show_ns(ns as f64));
             table.push([vec![name, String::new(), String::new(), String::new()], times.to_vec()].concat());
         }
@@ -110,7 +110,7 @@ fn runs(runs: &[Run]) -> String {
     let mut out = columns(&table);
     for run in runs {
         if run.refused > 0 {
-            let _ = writeln!(out, "{}: the server had no room for {} requests", run.name, run.refused);
+            let _ = writeln!(out, "{}: the overloaded server rejected {} requests", run.name, run.refused);
         }
         if let Some(late) = run.late.as_ref().filter(|late| late.p99_ns > run.latency.p50_ns) {
             let _ =
@@ -133,8 +133,8 @@ fn limits(limits: &[Limit]) -> String {
         };
         row(format!("write {bytes}, fdatasync"), &limit.one_by_one);
         row(format!("{} × {bytes} as one write, fdatasync", limit.writers), &limit.gathered);
-        row(format!("{} × {bytes} side by side, fdatasync", limit.writers), &limit.side_by_side);
-        row("read in order".into(), &limit.read);
+        row(format!("{} × {bytes} concurrently, fdatasync", limit.writers), &limit.side_by_side);
+        row("sequential read".into(), &limit.read);
     }
     columns(&table)
 }

@@ -68,7 +68,7 @@ fn the_table_names_every_run_and_row() {
     let mut full = run("full", None);
     full.refused = 3;
     let text = table::text(&Results { runs: vec![full], ..Results::default() });
-    assert!(text.contains("no room for 3 requests") && text.contains("acks: all <synced>"), "{text}");
+    assert!(text.contains("rejected 3 requests") && text.contains("acks: all <synced>"), "{text}");
 }
 
 #[test]

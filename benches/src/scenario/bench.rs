@@ -36,7 +36,7 @@ impl Drop for Scratch {
         if self.remove
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "a directory of the benchmark is left behind");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove the benchmark directory");
         }
     }
 }
@@ -45,7 +45,7 @@ impl Scratch {
     fn of(dir: Option<&Path>) -> Result<Self> {
         let path = dir.map_or_else(|| PathBuf::from(format!("millpond-bench-{}", std::process::id())), Path::to_owned);
         let remove = !path.exists();
-        fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
         Ok(Self { path, remove })
     }
 }
@@ -84,7 +84,7 @@ struct Seen {
 impl Probe {
     fn look(&self) -> Result<Seen> {
         let server = self.server.as_ref().map(|(pid, http, cpus)| look(*pid, *http, cpus)).transpose()?;
-        let own = Process::look(std::process::id()).context("looking at our own process")?;
+        let own = Process::look(std::process::id()).context("reading the harness's resource usage")?;
         let device = self.device.as_ref().and_then(Device::counters);
         Ok(Seen { at: Instant::now(), server, device, own_cpu_s: own.cpu.total_s() })
     }
@@ -119,7 +119,7 @@ impl Bench {
 
     /// Spawns a server in its own directory.
     pub(super) fn spawn(args: &ServerArgs, progress: &ProgressBar) -> Result<Self> {
-        let allowed = sys::cpus_allowed().context("asking which CPUs may be used")?;
+        let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
         let placement = Placement::of(args, &allowed)?;
         let scratch = Scratch::of(args.dir.as_deref())?;
         let program = match &args.program {
@@ -155,7 +155,7 @@ impl Bench {
     /// Restarts the spawned server, on an empty directory if `fresh`. Returns `false` for an external server.
     pub(super) fn restart(&mut self, fresh: bool) -> Result<bool> {
         let (Some(server), Some(mut spec)) = (self.server.take(), self.spec.take()) else { return Ok(false) };
-        self.progress.set_message("starting the server anew");
+        self.progress.set_message("restarting the server");
         server.stop()?;
         if fresh {
             self.homes += 1;
@@ -190,7 +190,7 @@ impl Bench {
         for _ in 0..count {
             self.topics += 1;
             let topic = Topic { name: format!("bench-{}-{}", std::process::id(), self.topics), partitions };
-            self.progress.set_message(format!("making topic {}", topic.name));
+            self.progress.set_message(format!("creating topic {}", topic.name));
             wait(self.system.create(&topic))?;
             out.push(topic);
         }
@@ -223,7 +223,7 @@ impl Bench {
                 let _ = seen.send((before, if by_itself { None } else { Some(watch.look()) }));
             });
         })?;
-        let (before, after) = looked.recv().context("the thread that looks at the server ended")?;
+        let (before, after) = looked.recv().context("the sampling thread exited")?;
         let (before, after) = (before?, after.unwrap_or_else(|| probe.look())?);
         Ok(sum_up(name, &measured, plan, by_itself, &before, &after))
     }

@@ -47,7 +47,7 @@ async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
             let (of, addresses, shown) = (args.clone(), cluster.addresses(), progress.clone());
             // The load generator starts its own threads and runtimes.
             let measured = tokio::task::spawn_blocking(move || in_turns(&of, addresses, &shown)).await;
-            summary.turns.extend(measured.context("the thread that measures")??);
+            summary.turns.extend(measured.context("joining the measurement thread")??);
             cluster.stop().await?;
         }
     }
@@ -89,7 +89,7 @@ fn in_turns(args: &GroupsArgs, addresses: Vec<String>, progress: &ProgressBar) -
         for (topics, partitions) in [(&few, args.few), (&many, args.active)] {
             let name = format!("turn {} of {}, {nodes} nodes, {partitions} partitions", turn + 1, args.turns);
             let run: Run = produce_run(&bench, &name, &args.work(), topics, Pace::Closed { in_flight: args.in_flight }, &plan)?;
-            ensure!(run.refused == 0, "{} batches were refused for want of room: use fewer connections", run.refused);
+            ensure!(run.refused == 0, "the overloaded server rejected {} batches: use fewer connections", run.refused);
             turns.push(Turn {
                 nodes,
                 partitions,

@@ -32,7 +32,7 @@ pub(super) fn on(work: &WorkArgs, shape: &Shape, pace: &Pace) -> Vec<(String, St
     let payload = match work.payload {
         Payload::Realistic => "JSON events",
         Payload::Incompressible => "random bytes",
-        Payload::Compressible => "one line again and again",
+        Payload::Compressible => "one repeated line",
     };
     let loop_of = match pace {
         Pace::Closed { in_flight } => format!("closed loop, {in_flight} in flight per connection"),
@@ -191,7 +191,7 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     for (name, pace) in steps {
         let since = Instant::now();
         let mut produce = producers(&bench, &args.work, &topics, pace)?;
-        ensure!(produce.shape.takes_stamps(), "times from end to end need values of 8 bytes at least, and no compression by the producer");
+        ensure!(produce.shape.takes_stamps(), "end-to-end latency requires values of at least 8 bytes and no producer compression");
         produce.stamp_since = Some(since);
         let mut follow = consumers(&bench, &args.work, &topics, Reading::Follow);
         follow.stamps = Some((produce.shape.clone(), since));

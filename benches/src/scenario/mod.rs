@@ -58,7 +58,7 @@ fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
         | Scenario::Moves(_)
         | Scenario::Groups(_)
         | Scenario::Replication(_) => {
-            bail!("this measures nothing")
+            bail!("this scenario has its own report format")
         }
     };
     progress.finish_and_clear();
@@ -73,7 +73,7 @@ fn spinner(common: &Common) -> ProgressBar {
 }
 
 fn limit_alone(args: &LimitArgs, progress: &ProgressBar) -> Result<Results> {
-    fs::create_dir_all(&args.dir).with_context(|| format!("making {}", args.dir.display()))?;
+    fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
     let facts = facts(&args.dir);
     let limit = limit::run(&LimitSpec::of(args)?, |what| progress.set_message(what.to_owned()))?;
     Ok(Results { facts, system: "raw io_uring".into(), limits: vec![limit], ..Results::default() })

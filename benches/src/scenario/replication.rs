@@ -87,7 +87,7 @@ impl Ack {
 
 /// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &ReplicationArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
-    ensure!((2..=9).contains(&args.nodes), "two nodes at least, and nine at most");
+    ensure!((2..=9).contains(&args.nodes), "--nodes must be between 2 and 9");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the servers")?;
     let done = runtime.block_on(async {
         tokio::select! {
@@ -131,7 +131,7 @@ async fn sides(args: &ReplicationArgs, progress: &ProgressBar) -> Result<Summary
                 let (args, progress) = (args.clone(), progress.clone());
                 // The load generator starts its own threads and runtimes.
                 let measured = tokio::task::spawn_blocking(move || measure(&args, addresses, rate_per_s, &name, &progress)).await;
-                let (run, cpus_busy) = measured.context("the thread that measures")??;
+                let (run, cpus_busy) = measured.context("joining the measurement thread")??;
                 if share.is_none() {
                     slower = slower.min(run.requests_per_s());
                 }
@@ -179,7 +179,7 @@ fn measure(
     let (began, busy) = (Instant::now(), all_busy_s()?);
     let run = produce_run(&bench, name, &args.work, &topics, pace, &plan)?;
     let cpus_busy = (all_busy_s()? - busy) / began.elapsed().as_secs_f64() / count;
-    ensure!(run.refused == 0, "{} batches were refused for want of room: use fewer connections", run.refused);
+    ensure!(run.refused == 0, "the overloaded server rejected {} batches: use fewer connections", run.refused);
     bench.drop_topics(&topics)?;
     Ok((run, cpus_busy))
 }
@@ -247,14 +247,14 @@ fn text(summary: &Summary) -> String {
     }
     let met = |is_met| if is_met { "met" } else { "not met" };
     out += &format!(
-        "throughput  {} of a node alone; wanted {THROUGHPUT_MIN} at least: {}\n",
+        "throughput  {} of a single node; target at least {THROUGHPUT_MIN}: {}\n",
         three(summary.throughput_ratio),
         met(summary.throughput_is_met)
     );
     for ack in &summary.acks {
         let verdict = if ack.counts { met(ack.is_met()) } else { "not counted, the CPUs are too busy" };
         out += &format!(
-            "ack p50     {} times that of a node alone at 1/{:.0} of what {} nodes reach, CPUs {} busy; wanted less than {}: {verdict}\n",
+            "ack p50     {} times that of a single node at 1/{:.0} of the maximum rate of {} nodes, CPUs {} busy; target below {}: {verdict}\n",
             three(ack.p50_ratio),
             1.0 / ack.share,
             summary.nodes,
@@ -263,7 +263,7 @@ fn text(summary: &Summary) -> String {
         );
     }
     out += &format!(
-        "in all      wanted an ack of less than {ACK_MAX} times and a round trip ({}) where CPUs are at most {} busy: {}; in closed loop it is {} times\n",
+        "overall     target: ack p50 below {ACK_MAX} times plus a round trip ({}) with CPUs at most {} busy: {}; {} times in a closed loop\n",
         show_ns(summary.round_trip_p50_ns),
         percent(BUSY_MAX),
         met(summary.ack_is_met),

@@ -147,7 +147,7 @@ impl Suite<'_> {
     fn limit(&mut self, write_bytes: usize, writers: usize, reads: bool) -> Result<Limit> {
         std::thread::sleep(REST);
         let spec = LimitSpec {
-            dir: self.bench.dir().context("the suite has a server of its own")?.to_owned(),
+            dir: self.bench.dir().context("the suite requires a spawned server")?.to_owned(),
             write_bytes,
             writers,
             file_bytes: LIMIT_FILE_BYTES,
@@ -187,7 +187,7 @@ fn ratio(ours: Value, other: Value) -> Turn {
 }
 
 fn produce(suite: &mut Suite<'_>) -> Result<Row> {
-    let against = "raw io_uring: the same 64 writes, then one fdatasync (the faster of one gathered write and 64 side by side)";
+    let against = "raw io_uring: the same 64 writes, then one fdatasync (the faster of one batched write and 64 concurrent ones)";
     let mut row = suite.row("produce, 16 KiB × 64 connections, synced before each ack", against, "ours / limit", Wanted::AtLeast(0.8));
     row.core_counts = true;
     let mut runs = Vec::new();

@@ -54,7 +54,7 @@ fn exit_during_startup_is_an_error() {
     let data = std::env::temp_dir().join(format!("millpond-bench-no-server-{}", std::process::id()));
     let spec = ServerSpec { program: "/bin/false".into(), data: data.clone(), cpus: vec![0], memory: None };
     let error = Server::start(&spec).expect_err("it does not serve");
-    assert!(format!("{error:#}").contains("ended before it served"), "{error:#}");
+    assert!(format!("{error:#}").contains("exited before it was ready"), "{error:#}");
     let _ = fs::remove_dir_all(&data);
     let _ = fs::remove_file(spec.log());
 }

@@ -2,7 +2,7 @@
 //!
 //! They cover CPU affinity, a microsecond timer, signals and file preallocation. [`ring`] wraps io_uring with aligned memory for the raw disk benchmark.
 
-#![expect(unsafe_code, reason = "affinity, timerfd, signals and io_uring have no safe face in std")]
+#![expect(unsafe_code, reason = "std has no safe API for affinity, timerfd, signals or io_uring")]
 
 pub mod ring;
 

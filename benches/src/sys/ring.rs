@@ -22,7 +22,7 @@ struct Memory {
 
 impl Memory {
     fn new(len: usize) -> io::Result<Self> {
-        let bad = || io::Error::new(io::ErrorKind::InvalidInput, "the buffers of a ring must have a length");
+        let bad = || io::Error::new(io::ErrorKind::InvalidInput, "invalid ring buffer size");
         let layout = Layout::from_size_align(len.next_multiple_of(ALIGN), ALIGN).map_err(|_| bad())?;
         if layout.size() == 0 {
             return Err(bad());
@@ -61,7 +61,7 @@ pub struct Completed {
 impl Ring {
     /// Creates a ring with capacity for `depth` operations and `memory_bytes` of zeroed buffer memory.
     pub fn new(file: File, depth: usize, memory_bytes: usize) -> io::Result<Self> {
-        let depth = u32::try_from(depth.next_power_of_two()).map_err(|_| io::Error::other("a ring so deep cannot be"))?;
+        let depth = u32::try_from(depth.next_power_of_two()).map_err(|_| io::Error::other("ring depth is too large"))?;
         let ring = IoUring::builder().setup_single_issuer().setup_coop_taskrun().build(depth)?;
         ring.submitter().register_files(&[file.as_raw_fd()])?;
         Ok(Self { ring, memory: Memory::new(memory_bytes)?, in_flight: 0, _file: file })
@@ -79,7 +79,7 @@ impl Ring {
 
     fn at(&self, from: usize, len: usize) -> io::Result<*mut u8> {
         let end = from.checked_add(len).filter(|end| *end <= self.memory.layout.size());
-        end.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "beyond the memory of the ring"))?;
+        end.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "range exceeds the ring's buffer"))?;
         // SAFETY: just checked to lie inside the allocation.
         Ok(unsafe { self.memory.start.as_ptr().add(from) })
     }

@@ -3,10 +3,10 @@ use super::*;
 #[test]
 fn pinning_restricts_thread_affinity() {
     std::thread::spawn(|| {
-        let allowed = cpus_allowed().expect("the kernel tells");
+        let allowed = cpus_allowed().expect("affinity is readable");
         let last = *allowed.last().expect("at least one CPU");
         pin_thread(&[last]).expect("it was allowed");
-        assert_eq!(cpus_allowed().expect("the kernel tells"), [last]);
+        assert_eq!(cpus_allowed().expect("affinity is readable"), [last]);
         assert!(pin_thread(&[]).is_err());
     })
     .join()
@@ -26,6 +26,6 @@ fn the_timer_never_fires_early_and_fires_again() {
         let far = timer.until(Instant::now() + Duration::from_secs(3600));
         let near = tokio::time::timeout(Duration::from_millis(5), far).await;
         assert!(near.is_err());
-        timer.until(Instant::now() + Duration::from_micros(100)).await.expect("it can be set anew");
+        timer.until(Instant::now() + Duration::from_micros(100)).await.expect("the timer can be rearmed");
     });
 }

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   System ── create / drop a topic
-//!     ├── producer(spec): one connection    put(slot) ... put(slot) ── turn() ──> acks: slots again
+//!     ├── producer(spec): one connection    put(slot) ... ── receive_acks() ──> freed slots
 //!     └── consumer(spec): one connection    next() ──> bytes, records, stamps
 //! ```
 //!

@@ -149,7 +149,7 @@ impl ConsumerBuilder {
             consumer.subscribe(topics)?;
             return Ok(consumer);
         }
-        let start = start.ok_or_else(|| Error::Invalid("without a group, say where to start or how to reset".into()))?;
+        let start = start.ok_or_else(|| Error::Invalid("a consumer without a group needs a start position or an offset reset policy".into()))?;
         for topic in topics {
             consumer.assign_topic(&topic, start).await?;
         }

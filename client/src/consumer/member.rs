@@ -1,8 +1,8 @@
 //! Consumer group membership: reports the owned partitions in heartbeats and reconciles them with the server's assignment.
 //!
 //! ```text
-//!   heartbeat -> should own -> give up what it should not: stop, commit, heartbeat at once
-//!                           -> take what it should: positions from the group, or where to start, then fetch
+//!   heartbeat -> assignment -> revoked partitions: stop, commit, heartbeat immediately
+//!                           -> new partitions: fetch from the committed offset or start position
 //! ```
 //!
 //! A partition is revoked before another member receives it, so the next owner sees the committed offset. An unknown or fenced member immediately stops reading and rejoins with the same id.
@@ -83,7 +83,7 @@ impl Shared {
             // The next heartbeat gets the same error, and reading restarts from the last committed offsets.
             Ok(Err(error)) if is_forgotten(&error) => {}
             Ok(Err(error)) => self.fetcher.tell(error),
-            Err(_) => tracing::warn!(group = self.settings.group, "a commit took too long and is repeated later"),
+            Err(_) => tracing::warn!(group = self.settings.group, "offset commit timed out, will retry"),
         }
     }
 
@@ -119,7 +119,7 @@ impl Shared {
             Ok(Ok(())) => self.tell_listener(Rebalance::Assigned(&new)),
             // The partitions stay assigned, so this is retried after the next heartbeat.
             Ok(Err(error)) => self.fetcher.tell(error),
-            Err(_) => tracing::warn!(group = self.settings.group, "positions were not told in time and are asked for again"),
+            Err(_) => tracing::warn!(group = self.settings.group, "fetching committed offsets timed out, will retry"),
         }
         false
     }
@@ -159,7 +159,7 @@ impl Shared {
 
     async fn committed(&self, topics: &BTreeMap<&Arc<str>, Vec<u32>>) -> Result<HashMap<(String, u32), u64>> {
         let group = self.settings.group.clone().unwrap_or_default();
-        let doing = format!("fetching positions of group {group}");
+        let doing = format!("fetching committed offsets of group {group}");
         let asked = topics.iter().map(|(t, partitions)| TopicPartitions { topic: t.to_string(), partitions: partitions.clone() });
         let request = FetchOffsets { group, partitions: asked.collect() };
         let reply: FetchOffsetsReply = self.client.ask(&doing, Kind::FetchOffsets, &request, Repeat::Freely).await?;
@@ -170,7 +170,7 @@ impl Shared {
     async fn starts(&self, topic: &Arc<str>, fresh: &[u32]) -> Result<HashMap<u32, u64>> {
         let Some(first) = fresh.first() else { return Ok(HashMap::new()) };
         let Some(start) = self.settings.start else {
-            let why = "nothing was committed".to_owned();
+            let why = "no committed offset".to_owned();
             return Err(Error::NoPosition { topic: topic.to_string(), partition: *first, why });
         };
         let asked: Vec<_> = fresh.iter().map(|p| (*p, start)).collect();

@@ -22,7 +22,7 @@ use crate::{
 };
 pub use builder::ConsumerBuilder;
 use builder::Settings;
-use millpond_wire::messages::{Code, Failure, GroupHeartbeat, GroupHeartbeatReply, Kind, Position as Kept, TopicPartitions};
+use millpond_wire::messages::{Code, Failure, GroupHeartbeat, GroupHeartbeatReply, Kind, Position as OffsetEntry, TopicPartitions};
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
@@ -208,7 +208,7 @@ impl Consumer {
         }
         let mut state = self.shared.lock();
         if self.member.is_none() && !state.owned.is_empty() {
-            return Err(Error::Invalid("a consumer with partitions of its own choice cannot subscribe as well".into()));
+            return Err(Error::Invalid("a consumer with manually assigned partitions cannot also subscribe".into()));
         }
         state.topics = topics.into_iter().map(Into::into).collect();
         state.subscribed = true;
@@ -226,7 +226,7 @@ impl Consumer {
     /// If a partition does not exist or the consumer has subscribed.
     pub async fn assign(&mut self, topic: &str, partitions: &[(u32, Position)]) -> Result<()> {
         if self.member.is_some() {
-            return Err(Error::Invalid("a consumer that has subscribed cannot choose its partitions".into()));
+            return Err(Error::Invalid("a subscribed consumer cannot assign partitions manually".into()));
         }
         self.shared.read_from(topic, partitions).await
     }
@@ -309,9 +309,9 @@ impl Consumer {
     /// # Errors
     /// As [`Consumer::commit`]. Also fails if the consumer was removed from the group since the last delivery, even if it has rejoined. The records are then redelivered.
     pub async fn commit_positions(&self, positions: impl IntoIterator<Item = (String, u32, u64)>) -> Result<()> {
-        let kept = |(topic, partition, offset)| Kept { topic, partition, offset, ..Kept::default() };
+        let to_entry = |(topic, partition, offset)| OffsetEntry { topic, partition, offset, ..OffsetEntry::default() };
         let _one = self.shared.committing.lock().await;
-        self.shared.send_commit(self.read_in, &positions.into_iter().map(kept).collect::<Vec<_>>()).await
+        self.shared.send_commit(self.read_in, &positions.into_iter().map(to_entry).collect::<Vec<_>>()).await
     }
 
     /// Commits the delivered offsets if auto-commit is enabled, then leaves the group so that other members take over immediately.
@@ -321,16 +321,16 @@ impl Consumer {
     pub async fn close(mut self) -> Result<()> {
         let member = self.member.take();
         let Some(task) = member else {
-            let kept = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
+            let committed = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
             self.shared.fetcher.close();
-            return kept;
+            return committed;
         };
         task.abort();
         // Wait for the task to stop; its result does not matter.
         let _ = task.await;
-        let kept = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
+        let committed = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
         self.shared.fetcher.close();
-        kept.and(self.shared.leave().await)
+        committed.and(self.shared.leave().await)
     }
 }
 
@@ -346,7 +346,7 @@ impl Shared {
     fn owned(&self, topic: &str, partition: u32) -> Result<Arc<Handle>> {
         let state = self.lock();
         let found = state.owned.get(&(Arc::from(topic), partition)).cloned();
-        found.ok_or_else(|| Error::Invalid(format!("this consumer does not read {topic}-{partition}")))
+        found.ok_or_else(|| Error::Invalid(format!("partition {topic}-{partition} is not assigned to this consumer")))
     }
 
     /// Whether auto-commit is enabled.
@@ -391,21 +391,21 @@ impl Shared {
             before == u64::MAX || position(h) > before
         };
         let new: Vec<(&Arc<Handle>, u64)> = handles.iter().filter(is_new).map(|h| (h, position(h))).collect();
-        let kept = |(h, offset): &(&Arc<Handle>, u64)| Kept {
+        let to_entry = |(h, offset): &(&Arc<Handle>, u64)| OffsetEntry {
             topic: h.topic.to_string(),
             partition: h.partition,
             offset: *offset,
-            ..Kept::default()
+            ..OffsetEntry::default()
         };
-        self.send_commit(membership, &new.iter().map(kept).collect::<Vec<_>>()).await?;
+        self.send_commit(membership, &new.iter().map(to_entry).collect::<Vec<_>>()).await?;
         new.iter().for_each(|(h, offset)| h.committed.store(*offset, Ordering::Release));
         Ok(())
     }
 
     /// Sends a commit of offsets read during `membership`. The caller holds `committing`.
-    async fn send_commit(&self, membership: u64, positions: &[Kept]) -> Result<()> {
+    async fn send_commit(&self, membership: u64, positions: &[OffsetEntry]) -> Result<()> {
         let Some(group) = &self.settings.group else {
-            return Err(Error::Invalid("a consumer without a group has nowhere to commit to".into()));
+            return Err(Error::Invalid("a consumer without a group cannot commit offsets".into()));
         };
         if positions.is_empty() {
             return Ok(());
@@ -418,8 +418,8 @@ impl Shared {
         if subscribed && (epoch == 0 || membership != self.membership()) {
             let message = format!("this consumer is not, or no longer, the member of group {group} that read these records");
             let failure =
-                Failure::new(Code::UnknownMember, message, "go on reading: they come again, from the last position that was kept");
-            return Err(Error::refused(format!("committing positions of group {group}"), failure));
+                Failure::new(Code::UnknownMember, message, "keep reading: the records are redelivered from the last committed offset");
+            return Err(Error::refused(format!("committing offsets of group {group}"), failure));
         }
         let member = if subscribed { self.member_id.as_str() } else { "" };
         admin::commit(&self.client, group, member, epoch, positions).await
@@ -442,7 +442,7 @@ impl Shared {
                 client_id: self.client.client_id().to_owned(),
             }
         };
-        let doing = format!("taking part in group {group}");
+        let doing = format!("sending a heartbeat to group {group}");
         self.client.ask(&doing, Kind::GroupHeartbeat, &request, crate::client::Repeat::Freely).await
     }
 

@@ -84,11 +84,11 @@ mod tests {
     fn skips_aborted_batches_from_first_offset_to_marker() {
         let told = |producer_id, first_offset| AbortedTransaction { producer_id, first_offset };
         let mut given_up = GivenUp::new(vec![told(1, 3), told(2, 1), told(1, 7)]);
-        assert!(!given_up.holds(&data(1, 0, true)), "of a transaction before");
+        assert!(!given_up.holds(&data(1, 0, true)), "belongs to an earlier transaction");
         assert!(given_up.holds(&data(2, 1, true)));
         end(&mut given_up, 1, 2, true);
         assert!(given_up.holds(&data(1, 3, true)) && given_up.holds(&data(2, 4, true)));
-        assert!(!given_up.holds(&data(3, 4, true)) && !given_up.holds(&data(-1, 4, false)), "of others");
+        assert!(!given_up.holds(&data(3, 4, true)) && !given_up.holds(&data(-1, 4, false)), "belong to other producers");
         end(&mut given_up, 1, 5, false);
         assert!(!given_up.holds(&data(1, 6, false)) && given_up.holds(&data(2, 6, true)));
         assert!(given_up.holds(&data(1, 7, true)));

@@ -3,8 +3,8 @@
 //! Each partition being read has a [`Part`](parts::Part). Partitions with buffer space are fetched together, grouped by owning core. There is no fetcher task: the connection's task handles each response and sends the next request, so reading history needs no wake-ups in between. Fetches use dedicated connections because they may wait long for records.
 //!
 //! ```text
-//!   parts with room -> plan -> requests, at most `strands` per core -> replies -> chunks, per part in order -> reader
-//!          ^--------------------------------------------------------------------------- room, as chunks are taken
+//!   partitions -> plan -> requests (`concurrency` per core) -> responses -> chunks -> reader
+//!          ^------------------------------------------- buffer space freed as chunks are taken
 //! ```
 //!
 //! - `parts`: per-partition state and request planning, without I/O
@@ -395,15 +395,15 @@ impl Shared {
 fn check(order: &Order, reply: &FetchReply, payload: &Bytes) -> Result<()> {
     let senseless = |what: String| Error::Protocol { doing: DOING.into(), endpoint: order.endpoint.to_string(), what };
     if reply.partitions.len() != order.asked.len() {
-        return Err(senseless(format!("{} partitions were asked for, {} came", order.asked.len(), reply.partitions.len())));
+        return Err(senseless(format!("requested {} partitions, received {}", order.asked.len(), reply.partitions.len())));
     }
     let said: u64 = reply.partitions.iter().map(|p| u64::from(p.len)).sum();
     if said != payload.len() as u64 {
-        return Err(senseless(format!("{said} bytes of batches are announced, {} came", payload.len())));
+        return Err(senseless(format!("response declares {said} bytes of batches but contains {}", payload.len())));
     }
     for ((_, asked), got) in order.asked.iter().zip(&reply.partitions) {
         if got.failure.is_none() && got.next_offset < *asked {
-            return Err(senseless(format!("offset {asked} was asked for, the next is said to be {}", got.next_offset)));
+            return Err(senseless(format!("requested offset {asked}, but the returned next offset is {}", got.next_offset)));
         }
     }
     Ok(())

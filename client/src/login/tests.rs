@@ -24,7 +24,7 @@ fn user_name_is_escaped_and_nonce_is_unique() {
 #[test]
 fn proof_matches_stored_key_and_server_signature_is_verified() {
     let first = format!("r=ourstheirs,s={SALT},i=4096");
-    let (proven, message) = prove(&first).expect("it is a challenge");
+    let (proven, message) = prove(&first).expect("valid challenge");
     let mut salted = [0; KEY_BYTES];
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, NonZeroU32::new(4_096).expect("not zero"), b"salt", b"secret", &mut salted);
     let stored_key = digest::digest(&digest::SHA512, sign(&salted, b"Client Key").as_ref());
@@ -36,13 +36,13 @@ fn proof_matches_stored_key_and_server_signature_is_verified() {
     assert_eq!(digest::digest(&digest::SHA512, &key).as_ref(), stored_key.as_ref());
 
     let signature = BASE64_STANDARD.encode(sign(sign(&salted, b"Server Key").as_ref(), signed.as_bytes()));
-    proven.check(format!("v={signature}").as_bytes()).expect("it knows the password");
-    proven.check(format!("v={signature},x=y").as_bytes()).expect("extensions are left out");
+    proven.check(format!("v={signature}").as_bytes()).expect("valid server signature");
+    proven.check(format!("v={signature},x=y").as_bytes()).expect("extensions are ignored");
     let other = BASE64_STANDARD.encode([7; KEY_BYTES]);
     for wrong in [format!("v={other}"), "v=".into(), "v=!".into(), signature, "e=other-error".into(), String::new()] {
-        proven.check(wrong.as_bytes()).expect_err("it does not show that it knows the password");
+        proven.check(wrong.as_bytes()).expect_err("invalid server signature");
     }
-    proven.check(&[0xff]).expect_err("it is no text");
+    proven.check(&[0xff]).expect_err("invalid UTF-8");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn malformed_challenges_are_rejected() {
         format!("s={SALT},r=ourstheirs,i=4096"),
         format!("r=ours{},s={SALT},i=4096", "x".repeat(MESSAGE_BYTES_MAX)),
     ] {
-        assert!(prove(&wrong).is_err(), "{wrong} was taken");
+        assert!(prove(&wrong).is_err(), "{wrong} was accepted");
     }
 }
 

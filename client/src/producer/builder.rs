@@ -117,7 +117,7 @@ impl ProducerBuilder {
     pub async fn build(self) -> Result<Producer> {
         let producer_id = if self.idempotent && self.acks != Acks::None {
             let reply: InitProducerReply =
-                self.client.ask("asking for a producer id", Kind::InitProducer, &InitProducer {}, Repeat::Freely).await?;
+                self.client.ask("requesting a producer id", Kind::InitProducer, &InitProducer {}, Repeat::Freely).await?;
             Some(reply.producer_id as i64)
         } else {
             None

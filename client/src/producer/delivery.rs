@@ -54,7 +54,7 @@ impl Completion {
     /// Sets the outcome and wakes all waiters. Must be called only once.
     pub(crate) fn complete(&self, outcome: Result<Acked>) {
         let mut state = self.lock();
-        assert!(state.outcome.is_none(), "a batch was decided twice");
+        assert!(state.outcome.is_none(), "batch completed twice");
         state.outcome = Some(outcome);
         let wakers = std::mem::take(&mut state.wakers);
         drop(state);

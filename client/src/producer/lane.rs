@@ -1,8 +1,8 @@
 //! The send queue of one partition: batching, ordering and retries. Pure: time is an argument.
 //!
 //! ```text
-//!   append -> open -> closed -> in flight -> decided
-//!                        again <-'  (to be sent again, before anything younger)
+//!   append -> open -> closed -> in flight -> completed
+//!                        retry <-'  (resent before any newer batch)
 //! ```
 //!
 //! Batches are numbered in record order and sent in that order. These rules preserve the order on the server when requests are lost or rejected:
@@ -122,7 +122,7 @@ pub(crate) enum Outcome {
 
 /// A batch with its final result.
 #[derive(Debug)]
-#[must_use = "the deliveries of a decided batch wait to be completed"]
+#[must_use = "the deliveries of a finished batch must be completed"]
 pub(crate) struct Decided {
     pub(crate) done: Arc<Completion>,
     pub(crate) outcome: Result<Acked, Error>,
@@ -497,7 +497,7 @@ impl Lane {
     /// Asserts the queue's invariants.
     pub(crate) fn check(&self, rules: &Rules) {
         assert!(self.in_flight.len() <= rules.in_flight_max, "{} batches in flight", self.in_flight.len());
-        let sorted = |a: u64, b: u64| assert!(a < b, "batch {b} was put behind {a}");
+        let sorted = |a: u64, b: u64| assert!(a < b, "batch {b} is out of order after batch {a}");
         self.in_flight.iter().zip(self.in_flight.iter().skip(1)).for_each(|(a, b)| sorted(a.number, b.number));
         let waiting: Vec<u64> = self.again.iter().chain(&self.closed).chain(&self.open).map(|b| b.number).collect();
         waiting.windows(2).for_each(|w| sorted(w[0], w[1]));
@@ -527,11 +527,11 @@ fn with_effect(mut error: Error, maybe_done: bool) -> Error {
         Error::Refused { effect, .. } | Error::Lost { effect, .. } | Error::Timeout { effect, .. } => *effect = Effect::Unknown,
         // The other variants imply that nothing was sent, which may be false here.
         other => {
-            let failure = Failure::new(Code::MaybeDone, other.to_string(), "it may have taken effect: look before it is repeated");
+            let failure = Failure::new(Code::MaybeDone, other.to_string(), "it may have taken effect: check before retrying");
             error = Error::refused("delivering records", failure);
         }
     }
-    assert!(error.effect() == Effect::Unknown, "nobody knows whether it took effect, and it is said: {error}");
+    assert!(error.effect() == Effect::Unknown, "the outcome is unknown, but the error reports a definite effect: {error}");
     error
 }
 

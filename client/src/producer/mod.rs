@@ -125,7 +125,7 @@ pub(crate) struct Inbox {
 ///
 /// let client = Client::connect("127.0.0.1").await?;
 /// let producer = client.producer().build().await?;
-/// // Waits for room only; the delivery tells when the record is safe.
+/// // Waits only for buffer space; the delivery resolves on acknowledgement.
 /// let delivery = producer.send(ProducerRecord::to("orders").key("customer-7").value("3 apples")).await?;
 /// let delivered = delivery.await?;
 /// println!("{}-{} at {:?}", delivered.topic, delivered.partition, delivered.offset);
@@ -149,7 +149,7 @@ impl Drop for Handle {
 
 impl std::fmt::Debug for Producer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Producer").field("rules", &self.handle.shared.rules).finish_non_exhaustive()
+        f.debug_struct("Producer").field("config", &self.handle.shared.rules).finish_non_exhaustive()
     }
 }
 
@@ -428,11 +428,11 @@ impl Shared {
                 match shared.client.refresh_topic(&topic.name).await {
                     Ok(meta) if meta.topic_id == topic.topic_id => shared.add_topic(&meta),
                     // Topic ids only increase, so this server's metadata is stale.
-                    Ok(meta) if meta.topic_id < topic.topic_id => tracing::debug!(topic = %topic.name, "metadata of an older topic"),
-                    Ok(_) => shared.retire(&topic, &Error::Invalid(format!("{} was deleted and created anew", topic.name))),
+                    Ok(meta) if meta.topic_id < topic.topic_id => tracing::debug!(topic = %topic.name, "ignoring stale metadata with an older topic id"),
+                    Ok(_) => shared.retire(&topic, &Error::Invalid(format!("{} was deleted and recreated", topic.name))),
                     Err(error) if error.code() == Some(Code::UnknownTopic) => shared.retire(&topic, &error),
                     // The batches' own retries report the error.
-                    Err(error) => tracing::debug!(topic = %topic.name, %error, "no metadata"),
+                    Err(error) => tracing::debug!(topic = %topic.name, %error, "metadata refresh failed"),
                 }
                 // Keep polling, so that a new leader is found without waiting for the next retry.
                 if shared.inbox().ended || !shared.is_troubled(&topic) {

@@ -169,7 +169,7 @@ impl Sender {
                 Ok(bytes) => bytes,
                 Err(error) => {
                     sink.lock().sent(batch);
-                    let error = Error::Invalid(format!("a batch cannot be compressed: {error}"));
+                    let error = Error::Invalid(format!("batch compression failed: {error}"));
                     self.shared.settle(&sink, number, Outcome::Failed(error));
                     continue;
                 }
@@ -251,7 +251,7 @@ impl Shared {
         let reply = replied.map_err(|broken| broken.error(DOING)).and_then(|frame| client::answer::<ProduceReply>(DOING, &frame));
         let reply = reply.and_then(|reply| {
             let (wanted, got) = (sent.len(), reply.results.len());
-            let what = || format!("{wanted} batches were sent, {got} results came");
+            let what = || format!("sent {wanted} batches, received {got} results");
             let senseless = || Error::Protocol { doing: DOING.into(), endpoint: endpoint.to_string(), what: what() };
             if wanted == got { Ok(reply) } else { Err(senseless()) }
         });

@@ -29,20 +29,20 @@ async fn manages_topics_groups_and_quotas() {
 
     let producer = client.producer().build().await.expect("built");
     for n in 0..10 {
-        producer.send(ProducerRecord::to("t").partition(2).timestamp_ms(n * 100).value("x")).await.expect("handed over");
+        producer.send(ProducerRecord::to("t").partition(2).timestamp_ms(n * 100).value("x")).await.expect("queued");
     }
     producer.close().await.expect("delivered");
     let specs = [OffsetSpec::Earliest, OffsetSpec::Latest, OffsetSpec::Time(450), OffsetSpec::MaxTimestamp, OffsetSpec::Time(901)];
-    let found = admin.list_offsets("t", &specs.map(|s| (2, s))).await.expect("told");
+    let found = admin.list_offsets("t", &specs.map(|s| (2, s))).await.expect("request succeeds");
     assert_eq!(found.iter().map(|f| f.offset).collect::<Vec<_>>(), [0, 10, 5, 9, 10]);
     assert_eq!((found[2].time_ms, found[4].time_ms), (Some(500), None));
     assert_eq!(admin.delete_records("t", 2, 4).await.expect("trimmed"), 4);
-    assert_eq!(admin.offset("t", 2, OffsetSpec::Earliest).await.expect("told").offset, 4);
+    assert_eq!(admin.offset("t", 2, OffsetSpec::Earliest).await.expect("request succeeds").offset, 4);
     admin.delete_records("t", 2, 40).await.expect_err("past the end");
 
     let position = Position { topic: "t".into(), partition: 2, offset: 7, metadata: String::new(), leader_epoch: None };
     admin.commit_positions("g", vec![position]).await.expect("committed");
-    assert_eq!(admin.positions("g").await.expect("told").get(&("t".to_owned(), 2)), Some(&7));
+    assert_eq!(admin.positions("g").await.expect("request succeeds").get(&("t".to_owned(), 2)), Some(&7));
     assert_eq!(admin.list_groups().await.expect("listed")[0].group, "g");
     assert_eq!(admin.describe_group("g").await.expect("described").group, "g");
     admin.delete_group("g").await.expect("deleted");
@@ -62,7 +62,7 @@ async fn retries_only_requests_that_are_safe_to_repeat() {
     // Read-only requests are retried.
     mock.hook(|_, kind, before, _| (kind == Kind::Metadata && before % 2 == 1).then_some(Fault::DropAfter));
     for _ in 0..5 {
-        admin.list_topics(false).await.expect("told in the end");
+        admin.list_topics(false).await.expect("succeeds after a retry");
     }
     // A create with an unknown outcome is retried. Its attempt id identifies the topic as its own.
     let mut answers = 0;
@@ -71,7 +71,7 @@ async fn retries_only_requests_that_are_safe_to_repeat() {
         (kind == Kind::CreateTopic && answers < 3).then_some(Fault::DropAfter)
     });
     assert!(admin.create_topic(NewTopic::new("t")).await.expect("created once").1, "it is new");
-    let error = admin.create_topic(NewTopic::new("t")).await.expect_err("another one's");
+    let error = admin.create_topic(NewTopic::new("t")).await.expect_err("created by another request");
     assert_eq!(error.code(), Some(Code::TopicExists), "{error}");
     // A delete with an unknown outcome is reported, not retried.
     mock.hook(|_, kind, _, _| (kind == Kind::DeleteTopic).then_some(Fault::DropAfter));
@@ -101,7 +101,7 @@ async fn unresponsive_or_unreachable_server_fails_promptly() {
     drop(client);
     drop(mock);
     let began = Instant::now();
-    let error = Client::builder().bootstrap(&address).connect().await.expect_err("nobody there");
+    let error = Client::builder().bootstrap(&address).connect().await.expect_err("server unreachable");
     assert!(matches!(error, Error::Connect { .. }), "{error}");
     assert_eq!(error.effect(), Effect::None);
     assert!(error.advice().contains("millpond serve"));
@@ -116,7 +116,7 @@ async fn bootstrap_skips_unresponsive_server() {
     let address = silent.local_addr().expect("bound").to_string();
     let patient = Client::builder().bootstrap(&address).bootstrap(&mock.address()).connect_timeout(Duration::from_secs(3_600));
     let client = tokio::time::timeout(Duration::from_secs(60), patient.connect()).await.expect("it does not wait for the silent one");
-    client.expect("one answers").admin().list_topics(true).await.expect("that one is asked from then on");
+    client.expect("one answers").admin().list_topics(true).await.expect("later requests use the responsive server");
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn reports_peer_with_another_protocol() {
         }
     });
     let error =
-        Client::builder().bootstrap(&address).api_timeout(Duration::from_millis(300)).connect().await.expect_err("no server of ours");
+        Client::builder().bootstrap(&address).api_timeout(Duration::from_millis(300)).connect().await.expect_err("not a Millpond server");
     assert!(error.to_string().contains("protocol"), "{error}");
     web.abort();
 }

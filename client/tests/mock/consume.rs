@@ -22,7 +22,7 @@ async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
     let producer = client.producer().build().await.expect("built");
     for n in from..to {
         let value = n.to_string();
-        producer.send(ProducerRecord::to("t").partition(n as u32 % partitions).value(&value)).await.expect("handed over");
+        producer.send(ProducerRecord::to("t").partition(n as u32 % partitions).value(&value)).await.expect("queued");
     }
     producer.close().await.expect("delivered");
 }
@@ -31,14 +31,14 @@ async fn next(consumer: &mut Consumer) -> usize {
     let began = tokio::time::Instant::now();
     let record = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time").expect("not the end").expect("read");
     // `timeout` polls once more when it expires, which would hide a lost wake-up.
-    assert!(began.elapsed() < PATIENCE, "nobody was woken");
+    assert!(began.elapsed() < PATIENCE, "lost wake-up");
     std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number")
 }
 
 async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let until = tokio::time::Instant::now() + PATIENCE;
     while !done() {
-        assert!(tokio::time::Instant::now() < until, "{what}: not in time");
+        assert!(tokio::time::Instant::now() < until, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -50,14 +50,14 @@ async fn consumer_follows_redirect() {
     mock.topic("t", 1);
     mock.0.directs.store(true, Ordering::Relaxed);
     let client = Client::builder().bootstrap(&mock.address()).backoff(2 * PATIENCE, 2 * PATIENCE);
-    let client = client.connect().await.expect("the mock answers");
+    let client = client.connect().await.expect("connected");
     let producer = client.producer().build().await.expect("built");
     let mut consumer = client.consumer().topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
     for (round, owner) in [0, 1, 2, 1, 0].into_iter().enumerate() {
         mock.state().topics.get_mut("t").expect("created").partitions[0].owner = owner;
         for n in round * 10..round * 10 + 10 {
             let value = n.to_string();
-            producer.send(ProducerRecord::to("t").value(&value)).await.expect("handed over").await.expect("delivered");
+            producer.send(ProducerRecord::to("t").value(&value)).await.expect("queued").await.expect("delivered");
             assert_eq!(next(&mut consumer).await, n);
         }
         mock.hook(|_, kind, _, _| (kind == Kind::Metadata).then_some(Fault::Silence));
@@ -99,7 +99,7 @@ async fn paused_partition_delivers_nothing() {
     for n in [1, 3, 5, 7, 9] {
         assert_eq!(next(&mut consumer).await, n);
     }
-    assert!(tokio::time::timeout(Duration::from_millis(100), consumer.next()).await.is_err(), "nothing of the paused one");
+    assert!(tokio::time::timeout(Duration::from_millis(100), consumer.next()).await.is_err(), "the paused partition must deliver nothing");
     consumer.resume("t", 0).expect("read");
     for n in [0, 2] {
         assert_eq!(next(&mut consumer).await, n);
@@ -129,11 +129,11 @@ async fn group_resumes_from_committed_offset() {
     assert_eq!(mock.committed("g", "t", 0), Some(30));
     assert_eq!(next(&mut consumer).await, 30);
     consumer.close().await.expect("left");
-    assert_eq!(mock.committed("g", "t", 0), Some(30), "nothing is committed without being told to");
+    assert_eq!(mock.committed("g", "t", 0), Some(30), "auto-commit is disabled");
     let mut consumer = member(&client).await.expect("built");
     assert_eq!(next(&mut consumer).await, 30);
     consumer.close().await.expect("left");
-    assert_eq!(client.admin().positions("g").await.expect("told").get(&("t".to_owned(), 0)), Some(&30));
+    assert_eq!(client.admin().positions("g").await.expect("request succeeds").get(&("t".to_owned(), 0)), Some(&30));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,12 +154,12 @@ async fn auto_commit_commits_processed_records() {
     for n in 0..5 {
         assert_eq!(next(&mut consumer).await, n);
     }
-    eventually("four are done with", || mock.committed("g", "t", 0) == Some(4)).await;
+    eventually("four records are committed", || mock.committed("g", "t", 0) == Some(4)).await;
     let rest = consumer.poll(100, PATIENCE).await.expect("read");
     assert_eq!(rest.len(), 5);
-    eventually("what came before the poll is done with", || mock.committed("g", "t", 0) == Some(5)).await;
+    eventually("the records before the poll are committed", || mock.committed("g", "t", 0) == Some(5)).await;
     consumer.close().await.expect("left");
-    assert_eq!(mock.committed("g", "t", 0), Some(10), "at the end all is");
+    assert_eq!(mock.committed("g", "t", 0), Some(10), "close commits all delivered records");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -171,7 +171,7 @@ async fn rebalance_moves_partitions_between_members() {
     let log = Arc::clone(&events);
     let one = client.consumer().group("g").topics(["t"]).offset_reset(OffsetReset::Earliest);
     let mut one = one
-        .on_rebalance(move |change| log.lock().expect("whole").push(format!("{change:?}").split('(').next().map(str::to_owned)))
+        .on_rebalance(move |change| log.lock().expect("not poisoned").push(format!("{change:?}").split('(').next().map(str::to_owned)))
         .build()
         .await
         .expect("built");
@@ -194,11 +194,11 @@ async fn rebalance_moves_partitions_between_members() {
     while seen.len() < 200 {
         again += u32::from(!seen.insert(next(&mut two).await));
     }
-    assert!(again <= 1, "{again} came again");
+    assert!(again <= 1, "{again} records were redelivered");
     two.close().await.expect("left");
     eventually("one has all again", || one.assignment().len() == 4).await;
     drop(one);
-    let kinds: Vec<String> = events.lock().expect("whole").iter().flatten().cloned().collect();
+    let kinds: Vec<String> = events.lock().expect("not poisoned").iter().flatten().cloned().collect();
     assert_eq!(kinds, ["Assigned", "Revoked", "Assigned"]);
 }
 
@@ -242,10 +242,10 @@ async fn removed_member_cannot_commit() {
     let client = client(&mock).await;
     let consumer = ten_read_and_five_committed(&mock, &client).await;
     mock.hook(|_, kind, _, _| {
-        (kind == Kind::GroupHeartbeat).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "who are you", "join")))
+        (kind == Kind::GroupHeartbeat).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
     });
     mock.forget_members();
-    eventually("it has lost what it read", || consumer.assignment().is_empty()).await;
+    eventually("the assignment is lost", || consumer.assignment().is_empty()).await;
     let error = consumer.commit_positions([("t".into(), 0, 10)]).await.expect_err("no member");
     assert_eq!((error.code(), error.effect()), (Some(Code::UnknownMember), Effect::None));
     assert_eq!(mock.committed("g", "t", 0), Some(5));
@@ -259,7 +259,7 @@ async fn offsets_from_previous_membership_are_not_committed() {
     let joins = mock.count(Kind::FetchOffsets);
     mock.forget_members();
     eventually("it is a member again", || mock.count(Kind::FetchOffsets) > joins && !consumer.assignment().is_empty()).await;
-    let error = consumer.commit_positions([("t".into(), 0, 10)]).await.expect_err("of the membership before");
+    let error = consumer.commit_positions([("t".into(), 0, 10)]).await.expect_err("read in the previous membership");
     assert_eq!(error.code(), Some(Code::UnknownMember));
     assert_eq!(mock.committed("g", "t", 0), Some(5));
     assert_eq!(next(&mut consumer).await, 5);
@@ -278,7 +278,7 @@ async fn rejoined_member_resumes_from_last_commit() {
         // The server still knows the member; only the client considers the membership lost.
         Kind::GroupHeartbeat => {
             beats += 1;
-            (beats == 1).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "who are you", "join")))
+            (beats == 1).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
         }
         Kind::FetchOffsets => {
             asked = true;
@@ -293,9 +293,9 @@ async fn rejoined_member_resumes_from_last_commit() {
     });
     let committed = consumer.commit_positions([("t".into(), 0, 10)]).await;
     let joined = mock.count(Kind::FetchOffsets);
-    eventually("it has asked where to go on", || mock.count(Kind::FetchOffsets) >= joined.max(2)).await;
+    eventually("the committed offsets are fetched", || mock.count(Kind::FetchOffsets) >= joined.max(2)).await;
     eventually("it reads again", || !consumer.assignment().is_empty()).await;
-    let at = mock.committed("g", "t", 0).expect("some are");
+    let at = mock.committed("g", "t", 0).expect("a committed offset");
     assert_eq!(at, if committed.is_ok() { 10 } else { 5 });
     assert_eq!(next(&mut consumer).await as u64, at);
 }
@@ -362,8 +362,8 @@ async fn json_values_round_trip() {
     let client = client(&mock).await;
     let producer = client.producer().build().await.expect("built");
     let order = Order { customer: "Ada".into(), total: 12 };
-    producer.send_json(ProducerRecord::to("t").key("1").header("v", "2"), &order).await.expect("handed over");
-    producer.send(ProducerRecord::to("t").value("no json")).await.expect("handed over");
+    producer.send_json(ProducerRecord::to("t").key("1").header("v", "2"), &order).await.expect("queued");
+    producer.send(ProducerRecord::to("t").value("no json")).await.expect("queued");
     producer.close().await.expect("delivered");
     let mut consumer = client.consumer().topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
     let (read, record) = consumer.next_json::<Order>().await.expect("a record").expect("read");

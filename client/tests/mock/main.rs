@@ -25,5 +25,5 @@ async fn client(mock: &Mock) -> Client {
         .api_timeout(Duration::from_secs(3))
         .connect()
         .await
-        .expect("the mock answers")
+        .expect("connected")
 }

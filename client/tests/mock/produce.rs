@@ -16,7 +16,7 @@ use std::{
 
 async fn send(producer: &Producer, n: usize) -> Delivery {
     let value = n.to_string();
-    producer.send(ProducerRecord::to("t").partition(0).value(&value)).await.expect("handed over")
+    producer.send(ProducerRecord::to("t").partition(0).value(&value)).await.expect("queued")
 }
 
 fn expected(n: usize) -> Vec<String> {
@@ -112,7 +112,7 @@ async fn producer_follows_redirect() {
     mock.0.directs.store(true, Ordering::Relaxed);
     // Any backoff would exceed the delivery timeout.
     let client = Client::builder().bootstrap(&mock.address()).backoff(Duration::from_secs(60), Duration::from_secs(60));
-    let client = client.connect().await.expect("the mock answers");
+    let client = client.connect().await.expect("connected");
     let producer = client.producer().batch_bytes(1024).delivery_timeout(Duration::from_secs(20)).build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.hook(|_, kind, _, _| (kind == Kind::Metadata).then_some(Fault::Silence));
@@ -135,7 +135,7 @@ async fn reconnect_skips_elapsed_backoff() {
     mock.topic("t", 1);
     mock.0.directs.store(true, Ordering::Relaxed);
     let wait = Duration::from_millis(400);
-    let client = Client::builder().bootstrap(&mock.address_of(1)).backoff(wait, wait).connect().await.expect("the mock answers");
+    let client = Client::builder().bootstrap(&mock.address_of(1)).backoff(wait, wait).connect().await.expect("connected");
     let producer = client.producer().build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     // The old owner closes the connection, which stays closed while the producer sends elsewhere.
@@ -147,7 +147,7 @@ async fn reconnect_skips_elapsed_backoff() {
     mock.state().topics.get_mut("t").expect("created").partitions[0].owner = 0;
     let began = std::time::Instant::now();
     send(&producer, 2).await.await.expect("delivered");
-    assert!(began.elapsed() < wait / 2, "it was waited for: {:?}", began.elapsed());
+    assert!(began.elapsed() < wait / 2, "reconnect was delayed: {:?}", began.elapsed());
     assert_eq!(mock.values("t", 0), expected(3));
 }
 
@@ -159,12 +159,12 @@ async fn owner_change_aborts_pending_reconnect() {
     let owned_by = |owner| mock.state().topics.get_mut("t").expect("created").partitions.iter_mut().for_each(|p| p.owner = owner);
     owned_by(1);
     let client = Client::builder().bootstrap(&mock.address()).backoff(Duration::from_millis(300), Duration::from_secs(60));
-    let producer = client.connect().await.expect("the mock answers").producer().build().await.expect("built");
+    let producer = client.connect().await.expect("connected").producer().build().await.expect("built");
     let send_all = async |value: &str| {
         let mut sent = Vec::new();
         for partition in 0..partitions as u32 {
             let record = ProducerRecord::to("t").partition(partition).value(value);
-            sent.push(producer.send(record).await.expect("handed over"));
+            sent.push(producer.send(record).await.expect("queued"));
         }
         sent
     };
@@ -194,7 +194,7 @@ async fn redirect_loop_backs_off() {
     let producer = client(&mock).await.producer().delivery_timeout(Duration::from_millis(600)).build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.state().topics.get_mut("t").expect("created").partitions[0].owner = usize::MAX;
-    let error = send(&producer, 1).await.await.expect_err("nobody takes it");
+    let error = send(&producer, 1).await.await.expect_err("the partition has no owner");
     assert_eq!((error.code(), error.effect()), (Some(Code::NotOwner), Effect::None), "{error}");
     assert!(mock.count(Kind::Produce) < 50, "it was tried {} times", mock.count(Kind::Produce));
 }
@@ -213,7 +213,7 @@ async fn memory_is_bounded_and_senders_wait() {
             Some(_) => {}
             None => {
                 waited = true;
-                producer.send(record).await.expect("handed over");
+                producer.send(record).await.expect("queued");
             }
         }
         assert!(producer.buffered_bytes() <= 64 * 1024, "{} bytes", producer.buffered_bytes());
@@ -233,15 +233,15 @@ async fn errors_report_their_effect() {
     let short = |c: &Client| c.producer().delivery_timeout(Duration::from_millis(300));
     let client = client(&mock).await;
     // Permanent error: definitely not appended.
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "mend it"))));
+    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it"))));
     let producer = short(&client).build().await.expect("built");
     let error = send(&producer, 0).await.await.expect_err("refused");
-    assert_eq!((error.effect(), error.code(), error.advice()), (Effect::None, Some(Code::BadBatch), "mend it"));
-    assert_eq!(producer.flush().await.expect_err("told by flush, too").code(), Some(Code::BadBatch));
-    producer.flush().await.expect("told once");
+    assert_eq!((error.effect(), error.code(), error.advice()), (Effect::None, Some(Code::BadBatch), "fix it"));
+    assert_eq!(producer.flush().await.expect_err("flush also reports the failure").code(), Some(Code::BadBatch));
+    producer.flush().await.expect("the failure is reported once");
     // Transient errors until the timeout: definitely not appended.
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::DiskFull, "full", "make room"))));
-    let error = send(&producer, 1).await.await.expect_err("no room");
+    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::DiskFull, "full", "free disk space"))));
+    let error = send(&producer, 1).await.await.expect_err("disk full");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
     assert_eq!((error.effect(), error.code()), (Effect::None, Some(Code::DiskFull)));
     // Appended, but every response was lost: the outcome is unknown.
@@ -249,11 +249,11 @@ async fn errors_report_their_effect() {
     let producer = short(&client).build().await.expect("built");
     let error = send(&producer, 2).await.await.expect_err("unanswered");
     assert_eq!(error.effect(), Effect::Unknown, "{error}");
-    assert_eq!(mock.values("t", 0), ["2"], "appended once, for all its tries");
+    assert_eq!(mock.values("t", 0), ["2"], "appended once despite retries");
     // No connection was ever made: surely not appended.
     let producer = short(&crate::client(&mock).await).build().await.expect("built");
     mock.hook(|_, kind, _, _| matches!(kind, Kind::Produce | Kind::Hello).then_some(Fault::DropBefore));
-    let error = send(&producer, 3).await.await.expect_err("nobody there");
+    let error = send(&producer, 3).await.await.expect_err("server unreachable");
     assert_eq!(error.effect(), Effect::None, "{error}");
 }
 
@@ -264,13 +264,13 @@ async fn failed_batch_leaves_no_sequence_gap() {
     mock.topic("t", 1);
     let producer = client(&mock).await.producer().build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
-    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "mend it"))));
+    mock.hook(|_, kind, _, _| (kind == Kind::Produce).then(|| Fault::Refuse(Failure::new(Code::BadBatch, "bad", "fix it"))));
     send(&producer, 99).await.await.expect_err("refused");
     mock.hook(|_, _, _, _| None);
     for n in 1..100 {
         send(&producer, n).await;
     }
-    producer.close().await.expect_err("tells of the one that was refused");
+    producer.close().await.expect_err("reports the rejected batch");
     assert_eq!(mock.values("t", 0), expected(100));
 }
 
@@ -282,18 +282,18 @@ async fn keys_and_partitioners_choose_partitions() {
     let producer = client.producer().build().await.expect("built");
     for n in 0..50 {
         let key = format!("key-{n}");
-        let delivery = producer.send(ProducerRecord::to("t").key(&key).value("x")).await.expect("handed over");
+        let delivery = producer.send(ProducerRecord::to("t").key(&key).value("x")).await.expect("queued");
         assert_eq!(delivery.partition(), partition_of_key(key.as_bytes(), 4));
         assert_eq!(delivery.await.expect("delivered").partition, partition_of_key(key.as_bytes(), 4));
     }
     let turns = client.producer().partitioner(Partitioner::RoundRobin).build().await.expect("built");
     let mut counts = [0; 4];
     for _ in 0..40 {
-        counts[turns.send(ProducerRecord::to("t").value("x")).await.expect("handed over").partition() as usize] += 1;
+        counts[turns.send(ProducerRecord::to("t").value("x")).await.expect("queued").partition() as usize] += 1;
     }
     assert_eq!(counts, [10; 4]);
     let own = client.producer().partitioner(Partitioner::custom(|c| c.value.map_or(0, |v| v.len() as u32))).build().await.expect("built");
-    assert_eq!(own.send(ProducerRecord::to("t").value("12345")).await.expect("handed over").partition(), 1);
+    assert_eq!(own.send(ProducerRecord::to("t").value("12345")).await.expect("queued").partition(), 1);
     let error = own.send(ProducerRecord::to("t").partition(9)).await.expect_err("no such partition");
     assert!(matches!(error, Error::Invalid(_)), "{error}");
     let error = own.send(ProducerRecord::to("nowhere")).await.expect_err("no such topic");
@@ -383,7 +383,7 @@ async fn many_tasks_share_a_producer() {
         tasks.push(tokio::spawn(async move {
             for n in 0..1_000 {
                 let (key, value) = (format!("{task}"), format!("{task} {n}"));
-                producer.send(ProducerRecord::to("t").key(&key).value(&value)).await.expect("handed over");
+                producer.send(ProducerRecord::to("t").key(&key).value(&value)).await.expect("queued");
             }
         }));
     }
@@ -408,12 +408,12 @@ async fn lost_response_from_recreated_topic_has_unknown_effect() {
     mock.topic("t", 1);
     let client = client(&mock).await;
     let producer = client.producer().build().await.expect("built");
-    producer.send(ProducerRecord::to("t").value("before")).await.expect("handed over").await.expect("delivered");
+    producer.send(ProducerRecord::to("t").value("before")).await.expect("queued").await.expect("delivered");
     mock.topic("t", 1);
     mock.hook(|_, kind, _, _| (kind == Kind::Produce).then_some(Fault::DropAfter));
-    let delivery = producer.send(ProducerRecord::to("t").value("after")).await.expect("handed over");
-    let error = delivery.await.expect_err("the topic that it was for has gone");
+    let delivery = producer.send(ProducerRecord::to("t").value("after")).await.expect("queued");
+    let error = delivery.await.expect_err("the original topic was deleted");
     assert_eq!(mock.values("t", 0), ["after"]);
     assert_eq!(error.effect(), Effect::Unknown, "{error}");
-    assert!(error.to_string().contains("deleted and created anew"), "{error}");
+    assert!(error.to_string().contains("deleted and recreated"), "{error}");
 }

@@ -15,7 +15,7 @@ async fn fill(mock: &Mock, partitions: usize, records: usize) {
         for p in 0..partitions {
             let value = format!("{p} {n}");
             let record = ProducerRecord::to("t").partition(p as u32).timestamp_ms((1000 * n + p) as i64).value(&value);
-            producer.send(record).await.expect("handed over");
+            producer.send(record).await.expect("queued");
         }
     }
     producer.close().await.expect("delivered");
@@ -113,7 +113,7 @@ async fn range_beyond_log_end_waits_for_records() {
     let producer = client.producer().build().await.expect("built");
     for offset in 8..12 {
         if offset >= 10 {
-            producer.send(ProducerRecord::to("t").value("late")).await.expect("handed over");
+            producer.send(ProducerRecord::to("t").value("late")).await.expect("queued");
         }
         assert_eq!(replay.next().await.expect("not the end").expect("read").offset(), offset);
     }
@@ -206,7 +206,7 @@ async fn prefetch_is_bounded() {
     let producer = client.producer().batch_bytes(16 * 1024).build().await.expect("built");
     let value = "x".repeat(1000);
     for n in 0..4_000 {
-        producer.send(ProducerRecord::to("t").partition(n % 2).value(&value)).await.expect("handed over");
+        producer.send(ProducerRecord::to("t").partition(n % 2).value(&value)).await.expect("queued");
     }
     producer.close().await.expect("delivered");
     let mut replay = client.replay("t").buffer_bytes(256 * 1024).records().await.expect("begun");

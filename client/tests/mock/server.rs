@@ -105,7 +105,7 @@ pub(crate) struct Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.tasks.lock().expect("whole").iter().for_each(tokio::task::JoinHandle::abort);
+        self.tasks.lock().expect("not poisoned").iter().for_each(tokio::task::JoinHandle::abort);
     }
 }
 
@@ -139,7 +139,7 @@ impl Mock {
                     });
                 }
             });
-            server.tasks.lock().expect("whole").push(task);
+            server.tasks.lock().expect("not poisoned").push(task);
         }
         Self(server)
     }
@@ -154,7 +154,7 @@ impl Mock {
 
     /// Closes a node's listener. Established connections stay open.
     pub(crate) fn deafen(&self, node: usize) {
-        self.0.tasks.lock().expect("whole")[node].abort();
+        self.0.tasks.lock().expect("not poisoned")[node].abort();
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -335,7 +335,7 @@ impl Server {
         if let Some(topic) = state.topics.get(&request.name) {
             let is_again = request.attempt != 0 && request.attempt == topic.attempt;
             if !is_again && !request.if_not_exists {
-                return Err(failure(Code::TopicExists, "it is there"));
+                return Err(failure(Code::TopicExists, "topic already exists"));
             }
             return Ok(TopicReply { topic: Some(Self::info(&request.name, topic)), changed: is_again });
         }
@@ -396,7 +396,7 @@ impl Server {
                 Err(failure) => ProduceResult { append_time_ms: -1, failure: Some(failure), ..ProduceResult::default() },
             });
         }
-        assert!(payload.is_empty(), "bytes behind the batches that were announced");
+        assert!(payload.is_empty(), "trailing bytes after the declared batches");
         self.grown.notify_waiters();
         if request.acks == Acks::None as i32 {
             return None;
@@ -500,7 +500,7 @@ impl Server {
         }
         let known = group.members.contains_key(&request.member_id);
         if !known && request.member_epoch != 0 {
-            return Err(failure(Code::UnknownMember, "who are you"));
+            return Err(failure(Code::UnknownMember, "unknown member"));
         }
         let member = group.members.entry(request.member_id.clone()).or_default();
         if request.member_epoch != 0 && request.member_epoch != member.epoch {
@@ -550,7 +550,7 @@ impl Server {
                 return Err(failure(Code::GroupNotEmpty, "it has members"));
             }
         } else {
-            let member = group.members.get(&request.member_id).ok_or_else(|| failure(Code::UnknownMember, "who are you"))?;
+            let member = group.members.get(&request.member_id).ok_or_else(|| failure(Code::UnknownMember, "unknown member"))?;
             if !(member.joined..=member.epoch).contains(&request.member_epoch) {
                 return Err(failure(Code::FencedMember, "not an epoch of this membership"));
             }

@@ -72,7 +72,7 @@ impl Frame {
 #[non_exhaustive]
 pub enum FrameError {
     /// The frame exceeds the size limit.
-    #[error("a frame of {claimed} bytes, at most {limit} are accepted; is the other side speaking another protocol?")]
+    #[error("frame of {claimed} bytes exceeds the limit of {limit}; is the peer using another protocol?")]
     TooLarge {
         /// The length declared in the header, in bytes.
         claimed: u64,
@@ -80,7 +80,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The frame is shorter than its header, or its message is longer than the frame.
-    #[error("a frame of {len} bytes with a message of {meta_len}: the lengths cannot be")]
+    #[error("invalid frame lengths: frame of {len} bytes with a message of {meta_len} bytes")]
     Lengths {
         /// The declared frame length, in bytes.
         len: u32,
@@ -88,10 +88,10 @@ pub enum FrameError {
         meta_len: u32,
     },
     /// A kind that this version does not know.
-    #[error("a frame of kind {0} is unknown; is the other side newer?")]
+    #[error("unknown frame kind {0}; is the peer a newer version?")]
     Kind(u16),
     /// Flags that this version does not know.
-    #[error("a frame with flags {0:#06x} is unknown; is the other side newer?")]
+    #[error("unknown frame flags {0:#06x}; is the peer a newer version?")]
     Flags(u16),
     /// The message does not parse.
     #[error("the message of a {kind:?} frame does not parse: {what}")]
@@ -158,7 +158,7 @@ pub fn encode_into(out: &mut BytesMut, kind: Kind, flags: Flags, correlation: u6
     let meta_len = meta.encoded_len();
     let len = HEAD_BYTES - LEN_BYTES + meta_len + payload_len;
     out.reserve(HEAD_BYTES + meta_len);
-    out.put_u32_le(u32::try_from(len).expect("frames are bounded far below 4 GiB by whoever fills them"));
+    out.put_u32_le(u32::try_from(len).expect("callers keep frames far below 4 GiB"));
     out.put_u16_le(kind as u16);
     out.put_u16_le(flags.0);
     out.put_u64_le(correlation);

@@ -1103,10 +1103,10 @@ pub struct UserCredential {
     /// The salt. Empty in responses.
     #[prost(bytes = "vec", tag = "3")]
     pub salt: Vec<u8>,
-    /// SCRAM's StoredKey. Empty in answers.
+    /// SCRAM's StoredKey. Empty in responses.
     #[prost(bytes = "vec", tag = "4")]
     pub stored_key: Vec<u8>,
-    /// SCRAM's ServerKey. Empty in answers.
+    /// SCRAM's ServerKey. Empty in responses.
     #[prost(bytes = "vec", tag = "5")]
     pub server_key: Vec<u8>,
 }

@@ -35,7 +35,7 @@ where
     running.join().into_iter().map(|outcome| outcome.expect("a core ended well")).collect()
 }
 
-pub(crate) fn a_file_keeps_what_was_written_and_refuses_odd_positions<B: Backend>() {
+pub(crate) fn file_round_trips_and_rejects_unaligned_io<B: Backend>() {
     run(1, |rt: B, dir| async move {
         let path = dir.join("file");
         let file = rt.open(&path, Open::Create).await.expect("create");
@@ -69,7 +69,7 @@ pub(crate) fn a_file_keeps_what_was_written_and_refuses_odd_positions<B: Backend
     });
 }
 
-pub(crate) fn what_takes_several_operations_is_written_whole<B: Backend>() {
+pub(crate) fn large_write_is_written_completely<B: Backend>() {
     run(1, |rt: B, dir| async move {
         let file = rt.open(&dir.join("large"), Open::Create).await.expect("create");
         let bytes: Vec<u8> = (0..(5_u32 << 17)).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
@@ -78,7 +78,7 @@ pub(crate) fn what_takes_several_operations_is_written_whole<B: Backend>() {
         buf.put_zeros(4096);
         buf.truncate(bytes.len());
         file.write_synced_at(4096, buf).await.expect("write");
-        assert_eq!(file.len().await.expect("len"), 4096 + bytes.len() as u64, "what was taken back is not written");
+        assert_eq!(file.len().await.expect("len"), 4096 + bytes.len() as u64, "truncated bytes are not written");
         assert!(file.read_at(4096, bytes.len()).await.expect("read")[..] == bytes[..]);
     });
 }
@@ -196,14 +196,14 @@ pub(crate) fn foreign_wake_ups_arrive_under_contention<B: Backend>() {
         async move {
             let mut asked = asked.lock().expect("not poisoned").take().expect("one core");
             while let Some((n, answer)) = asked.recv().await {
-                answer.send(n * 2).expect("the asker waits");
+                answer.send(n * 2).expect("the requester is waiting");
             }
         }
     });
     foreign.join().expect("the foreign thread ended well");
 }
 
-pub(crate) fn busy_time_counts_from_the_start_however_often_it_is_asked_for<B: Backend>() {
+pub(crate) fn busy_time_is_cumulative<B: Backend>() {
     run(1, |rt: B, _| async move {
         let (mut spun, mut last) = (0, 0);
         for _ in 0..50 {
@@ -253,7 +253,7 @@ pub(crate) fn thousands_of_reads_at_once_all_come_back<B: Backend>() {
 }
 
 /// The buffer of a dropped future must stay allocated until the kernel completes the operation.
-pub(crate) fn writes_that_are_given_up_leave_everything_else_alone<B: Backend>() {
+pub(crate) fn cancelled_writes_do_not_corrupt_data<B: Backend>() {
     run(1, |rt: B, dir| async move {
         let file = rt.open(&dir.join("file"), Open::Create).await.expect("create");
         for round in 0..500_u64 {
@@ -272,7 +272,7 @@ pub(crate) fn writes_that_are_given_up_leave_everything_else_alone<B: Backend>()
         }
         file.sync().await.expect("sync");
         let old = file.read_at(0, 8 * 65536).await.expect("read");
-        assert!(old.iter().all(|b| *b == 0xAA || *b == 0), "only what was given up is there");
+        assert!(old.iter().all(|b| *b == 0xAA || *b == 0), "the range holds only data of the cancelled writes");
         file.close().await.expect("close");
     });
 }
@@ -296,7 +296,7 @@ pub(crate) fn dropped_connections_end_at_their_peers<B: Backend>() {
                 });
                 rt.yield_now().await;
                 other.shutdown();
-                assert!(has_ended.await.expect("it ends"), "the waiting half hears of the shutdown");
+                assert!(has_ended.await.expect("it ends"), "the pending receive sees the shutdown");
             }
             assert_eq!(ours.recv(&mut buf).await.expect("receive"), 0, "round {round}");
             drop(writer);
@@ -335,7 +335,7 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
 }
 
 /// Checks the scheduling order of runnable tasks. Not run on glommio, which has no such order.
-pub(crate) fn who_comes_first_goes_before_those_who_wait_and_yields_to_them<B: Backend>() {
+pub(crate) fn priority_task_runs_first_and_yields_to_others<B: Backend>() {
     run(1, |rt: B, _| async move {
         let (done, mut ran) = tokio::sync::mpsc::unbounded_channel();
         for (name, share) in [("one", Share::Serve), ("two", Share::Serve), ("first", Share::First)] {
@@ -397,15 +397,15 @@ pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
 macro_rules! tests_of {
     ($backend:ty) => {
         crate::backend_tests::tests_of! { $backend:
-            a_file_keeps_what_was_written_and_refuses_odd_positions
+            file_round_trips_and_rejects_unaligned_io
             a_panic_in_a_job_is_an_error_and_the_pool_goes_on
             both_directions_of_a_connection_carry_megabytes_at_once
             a_core_with_nothing_but_timers_goes_on_under_contention
             foreign_wake_ups_arrive_under_contention
-            busy_time_counts_from_the_start_however_often_it_is_asked_for
+            busy_time_is_cumulative
             thousands_of_reads_at_once_all_come_back
-            what_takes_several_operations_is_written_whole
-            writes_that_are_given_up_leave_everything_else_alone
+            large_write_is_written_completely
+            cancelled_writes_do_not_corrupt_data
             dropped_connections_end_at_their_peers
             fast_sender_lets_other_tasks_run
         }

@@ -4,7 +4,7 @@
 
 /// The input ended in the middle of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{wanted} bytes wanted at byte {at}, {left} left")]
+#[error("unexpected end of input at byte {at}: need {wanted} bytes, {left} left")]
 pub struct Short {
     /// Byte at which the value would begin.
     pub at: usize,

@@ -1,5 +1,5 @@
 //! Starting the cores of a node, one thread each, on either production backend.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the door: here the threads of cores are made")]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the runtime spawns the core threads")]
 
 use crate::{
     CoreId, Nanos, Rt,
@@ -163,7 +163,7 @@ impl<T: Send + 'static> Cores<T> {
         }
         drop(made);
         // A thread that exited without reporting has panicked; the message is on stderr.
-        let ended = |_| StartError::Core { core: u16::MAX, message: "its thread ended while it was made".into() };
+        let ended = |_| StartError::Core { core: u16::MAX, message: "the thread exited during initialization".into() };
         for _ in &threads {
             reports.recv().map_err(ended)??;
         }
@@ -192,11 +192,11 @@ fn prepare<B: Backend>(config: &CoresConfig) -> Result<(), StartError> {
     io_uring::IoUring::new(8).map_err(StartError::NoRing)?;
     B::prepare()?;
     if !sys::keep_freed_memory() {
-        tracing::debug!("the allocator gives freed memory back to the system: it will be fetched anew, page by page");
+        tracing::debug!("allocator could not be configured to retain freed memory; expect more page faults");
     }
     match sys::raise_open_files() {
-        Ok(files) => tracing::debug!(files, "the limit of open files"),
-        Err(why) => tracing::warn!(%why, "the limit of open files cannot be raised"),
+        Ok(files) => tracing::debug!(files, "open file limit"),
+        Err(why) => tracing::warn!(%why, "failed to raise the open file limit"),
     }
     for dir in &config.data_dirs {
         make_probe(dir).map_err(|source| StartError::DataDir { path: dir.clone(), source })?;
@@ -207,12 +207,12 @@ fn prepare<B: Backend>(config: &CoresConfig) -> Result<(), StartError> {
 /// Pins the calling thread to the core's CPU and binds it to the NUMA node.
 fn settle_down(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
     if let Some(cpu) = plan.cpu {
-        sys::run_on(&[cpu]).map_err(|e| format!("it cannot be pinned to CPU {cpu}: {e}"))?;
+        sys::run_on(&[cpu]).map_err(|e| format!("failed to pin the thread to CPU {cpu}: {e}"))?;
     }
     if let Some(node) = node
         && let Err(why) = sys::prefer_node(node)
     {
-        tracing::warn!(core = plan.core.0, node, %why, "the core's memory cannot be bound to its NUMA node: it may be slower");
+        tracing::warn!(core = plan.core.0, node, %why, "failed to bind the core's memory to its NUMA node; performance may suffer");
     }
     Ok(())
 }
@@ -252,7 +252,7 @@ fn start_pool(config: &CoresConfig, topology: &Topology) -> io::Result<Pool> {
         if let Some(cpus) = &beside
             && let Err(why) = sys::run_on(cpus)
         {
-            tracing::warn!(%why, ?cpus, "a thread of the pool cannot be kept off the cores");
+            tracing::warn!(%why, ?cpus, "failed to set the CPU affinity of a pool thread");
         }
     })
 }

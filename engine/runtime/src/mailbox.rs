@@ -62,7 +62,7 @@ impl<M> Shared<M> {
     /// flag), so that at least one of the two sees the message and drops it. A message that stayed in the queue would keep its reply channel open, and
     /// its sender would wait for a reply for ever.
     fn place(&self, message: M) {
-        assert!(self.queue.push(message).is_ok(), "a permit was given for a place that was not free");
+        assert!(self.queue.push(message).is_ok(), "the queue is full although a permit was acquired");
         fence(Ordering::SeqCst);
         if self.receiver_gone.load(Ordering::Relaxed) {
             return self.clear();

@@ -1,5 +1,5 @@
 //! Blocking file system metadata operations, run on the thread pool. Shared by all production backends.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the door: here names are touched")]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the runtime implements file system access")]
 
 use crate::{IoError, Result, Space, pool::Pool, sys};
 use std::{
@@ -64,7 +64,7 @@ pub(crate) async fn remove(pool: &Pool, path: &Path) -> Result<()> {
 
 /// See [`crate::Rt::links`].
 pub(crate) async fn links(pool: &Pool, path: &Path) -> Result<u64> {
-    call(pool, "look at", path, |path| fs::symlink_metadata(path).map(|found| found.nlink())).await
+    call(pool, "stat", path, |path| fs::symlink_metadata(path).map(|found| found.nlink())).await
 }
 
 /// See [`crate::Rt::create_dir_all`].
@@ -97,5 +97,5 @@ pub(crate) async fn sync_dir(pool: &Pool, dir: &Path) -> Result<()> {
 
 /// See [`crate::Rt::space`].
 pub(crate) async fn space(pool: &Pool, dir: &Path) -> Result<Space> {
-    call(pool, "measure", dir, sys::space).await
+    call(pool, "get free space of", dir, sys::space).await
 }

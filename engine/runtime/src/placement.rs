@@ -36,7 +36,7 @@ pub struct CoreSpot {
 #[non_exhaustive]
 pub enum PlacementError {
     /// More cores than CPUs.
-    #[error("{asked} cores are asked for, but only {} CPUs may be used ({})", allowed.len(), list_text(allowed))]
+    #[error("{asked} cores requested, but only {} CPUs may be used ({})", allowed.len(), list_text(allowed))]
     TooMany {
         /// Number of cores requested.
         asked: usize,
@@ -44,7 +44,7 @@ pub enum PlacementError {
         allowed: Vec<usize>,
     },
     /// Zero cores were requested.
-    #[error("no core is asked for, and a node has at least one")]
+    #[error("a node needs at least one core")]
     NoCore,
     /// A CPU that does not exist or was taken away from this process.
     #[error("CPU {cpu} may not be used; {} may", list_text(allowed))]
@@ -67,9 +67,9 @@ impl PlacementError {
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::TooMany { .. } => "ask for fewer cores, or for all; a container may be given more CPUs (cpuset)",
-            Self::NoCore => "ask for one core or more",
-            Self::NotAllowed { .. } => "name CPUs among those, or give the process more (taskset, cpuset of the container)",
+            Self::TooMany { .. } => "configure fewer cores or all, or give the container more CPUs (cpuset)",
+            Self::NoCore => "configure at least one core",
+            Self::NotAllowed { .. } => "list only allowed CPUs, or give the process more (taskset, cpuset of the container)",
             Self::Twice { .. } => "name each CPU once",
         }
     }

@@ -10,7 +10,7 @@
 //! Blocking calls have separate threads because the journal waits for some of them. There are several because removing or closing a large file can be slow; an append queued behind one waited 0.7 s.
 //!
 //! Queues are bounded, and callers wait for capacity. A job that panics returns an error, and its thread keeps running.
-#![expect(clippy::disallowed_methods, reason = "this is the door: the threads behind Rt::offload")]
+#![expect(clippy::disallowed_methods, reason = "the runtime spawns the threads for Rt::offload")]
 
 use crate::{IoError, Result, sys};
 use crossbeam::channel;
@@ -45,7 +45,7 @@ impl Pool {
         let start = Arc::clone(&on_start);
         let computing = Lane::start("pool", threads, queue, move |n| {
             if let Err(why) = sys::be_batch() {
-                tracing::warn!(%why, "a thread of the pool may interrupt cores");
+                tracing::warn!(%why, "failed to set SCHED_BATCH; a pool thread may preempt cores");
             }
             start(n);
         })?;

@@ -115,7 +115,7 @@ pub trait Rt: Clone + 'static {
 }
 
 /// A file under O_DIRECT. Positions and lengths are whole blocks ([`BLOCK_BYTES`]).
-#[expect(clippy::len_without_is_empty, reason = "the length is asked of the system, asynchronously; emptiness is no question of its own")]
+#[expect(clippy::len_without_is_empty, reason = "len is an async system call, and no caller needs is_empty")]
 pub trait File: 'static {
     /// Memory to write from.
     type Buf: IoBuf;
@@ -297,7 +297,7 @@ pub fn to_next<R: Rt>(rt: &R, every: Duration) -> Duration {
 
 /// `future` did not finish in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not done within {0:?}")]
+#[error("timed out after {0:?}")]
 pub struct Deadline(pub Duration);
 
 /// Runs `future` for at most `d`; it is dropped when time is up.

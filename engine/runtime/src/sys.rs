@@ -1,5 +1,5 @@
 //! Safe wrappers for system calls that our dependencies do not cover: resource limits, CPU affinity, NUMA policy and clock synchronisation status.
-#![expect(unsafe_code, reason = "these system calls have no safe face in our dependencies")]
+#![expect(unsafe_code, reason = "these system calls have no safe API in our dependencies")]
 
 use std::{
     ffi::CString,

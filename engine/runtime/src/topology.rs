@@ -1,7 +1,7 @@
 //! CPU topology: the CPUs available to this process, their physical cores and their NUMA nodes.
 //!
 //! Read at startup for [`crate::placement`]. Uses hwloc (feature `numa`) and falls back to /sys. If neither works, each CPU in the affinity mask counts as a physical core. CPUs excluded by a cgroup, container or `taskset` are omitted.
-#![expect(clippy::disallowed_methods, reason = "it looks at the machine, and no core runs it")]
+#![expect(clippy::disallowed_methods, reason = "inspects the real machine and does not run on a core")]
 
 use crate::sys;
 use std::{collections::BTreeSet, fmt::Write, fs, path::Path, thread};
@@ -84,7 +84,7 @@ fn from_hwloc() -> Option<Vec<Cpu>> {
     match hwlocality::Topology::new() {
         Ok(read) => Some(of_hwloc(&read)).filter(|cpus| !cpus.is_empty()),
         Err(why) => {
-            tracing::warn!(%why, "hwloc cannot read this machine; reading /sys instead");
+            tracing::warn!(%why, "hwloc failed to read the CPU topology; falling back to /sys");
             None
         }
     }

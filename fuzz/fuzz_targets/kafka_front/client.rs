@@ -31,7 +31,7 @@ impl Told {
     /// Consumes and checks the complete responses in the buffer.
     fn look(&mut self) {
         while let Some(len) = self.buf.first_chunk::<4>().map(|len| u32::from_be_bytes(*len) as usize) {
-            assert!(self.wild || (4..ANSWER_BYTES_MAX).contains(&len), "an answer of {len} bytes");
+            assert!(self.wild || (4..ANSWER_BYTES_MAX).contains(&len), "invalid response length {len}");
             if self.wild || self.buf.len() < 4 + len {
                 return;
             }
@@ -47,9 +47,9 @@ impl Told {
             if next == number {
                 return;
             }
-            assert_eq!(key, PRODUCE.key, "request {next} is passed over for {number}");
+            assert_eq!(key, PRODUCE.key, "response {number} skipped request {next}");
         }
-        panic!("{number} is answered, and was not asked");
+        panic!("response {number} has no request");
     }
 
     /// Returns whether all required responses have arrived.

@@ -75,7 +75,7 @@ impl Node {
             let start =
                 Start { config: Arc::new(config()), shared: Arc::new(Shared::new()), calls: called, mesh: vec![calls], busy: |_| 0 };
             let started = boot::begin(rt, start).await.expect("a first start");
-            *here.borrow_mut() = Some(started.expect("nobody stops it"));
+            *here.borrow_mut() = Some(started.expect("startup is not interrupted"));
             pending().await
         });
         sim.run_until(|| begun.borrow().is_some(), Duration::from_secs(60)).expect("it starts");

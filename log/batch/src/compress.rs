@@ -65,7 +65,7 @@ impl std::str::FromStr for Compression {
         [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd]
             .into_iter()
             .find(|c| c.name() == name)
-            .ok_or_else(|| format!("no compression is called {name:?}: use none, gzip, snappy, lz4 or zstd"))
+            .ok_or_else(|| format!("unknown compression codec {name:?}: use none, gzip, snappy, lz4 or zstd"))
     }
 }
 
@@ -324,7 +324,7 @@ fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Bat
     }
     // A two-byte snappy element yields at most 64 bytes.
     if len > block.len().saturating_mul(64) {
-        return Err(refused(codec, format!("{} bytes cannot become {len}", block.len())));
+        return Err(refused(codec, format!("a block of {} bytes cannot decompress to {len} bytes", block.len())));
     }
     let from = out.len();
     out.resize(from + len, 0);

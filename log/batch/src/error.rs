@@ -11,7 +11,7 @@ pub const RECORD_ERRORS_MAX: usize = 10;
 #[non_exhaustive]
 pub enum BatchError {
     /// The input is truncated.
-    #[error("{what}: {wanted} bytes wanted, {left} left")]
+    #[error("truncated {what}: need {wanted} bytes, {left} left")]
     Short {
         /// The item being read.
         what: &'static str,
@@ -24,7 +24,7 @@ pub enum BatchError {
     #[error("record batch of magic {0}, only 2 is supported: use a client of Kafka 0.11 or newer")]
     Magic(i8),
     /// The length field and the bytes disagree.
-    #[error("the batch says {claimed} bytes, there are {found}")]
+    #[error("batch length mismatch: the header declares {claimed} bytes, found {found}")]
     Length {
         /// Total batch length declared by the header.
         claimed: i64,
@@ -32,7 +32,7 @@ pub enum BatchError {
         found: usize,
     },
     /// CRC mismatch: the batch is corrupt.
-    #[error("CRC-32C of the batch is {found:#010x}, its header says {expected:#010x}: the bytes were damaged on their way")]
+    #[error("corrupt record batch: CRC-32C is {found:#010x}, expected {expected:#010x}")]
     Crc {
         /// CRC stored in the header.
         expected: u32,
@@ -40,7 +40,7 @@ pub enum BatchError {
         found: u32,
     },
     /// A field has an invalid value.
-    #[error("{field} is {value}, which cannot be")]
+    #[error("invalid {field}: {value}")]
     Field {
         /// Kafka's name of the field.
         field: &'static str,
@@ -68,7 +68,7 @@ pub enum BatchError {
     #[error("{0} bytes follow the last record")]
     Trailing(usize),
     /// A produced batch is empty or has gaps in its offsets.
-    #[error("{count} records over {offsets} offsets: a produced batch has at least one record, and no holes")]
+    #[error("{count} records over {offsets} offsets: a produced batch must have at least one record and no offset gaps")]
     Count {
         /// Records.
         count: u32,

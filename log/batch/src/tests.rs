@@ -164,7 +164,7 @@ fn the_ratio_counts_only_for_large_batches() {
     for codec in [Compression::Gzip, Compression::Zstd] {
         let (small, large) = (of(1_000_000, codec), of(4 << 20, codec));
         assert!(small.len() * 100 < 1_000_000, "{codec} packs it better than 100 to 1");
-        assert_eq!(records(&small, limits).expect("honest").count(), 1);
+        assert_eq!(records(&small, limits).expect("within the limits").count(), 1);
         let ceiling = limits.ceiling(large.len() - HEADER_BYTES);
         assert!(ceiling < 4 << 20);
         assert_eq!(records(&large, limits).map(|_| ()), Err(BatchError::TooLarge { limit: ceiling }), "{codec}");

@@ -72,7 +72,7 @@ fn largest_orders_groups_by_flushable_bytes() {
     }
     groups.insert(Group::new(GroupId(6), GroupConfig::default()));
     let largest = |groups: &Groups, n| groups.largest(n).iter().map(|group| group.0).collect::<Vec<_>>();
-    assert_eq!(largest(&groups, 3), [5, 2, 3], "what is not synced cannot be settled");
+    assert_eq!(largest(&groups, 3), [5, 2, 3], "unsynced entries cannot be flushed");
     assert_eq!(largest(&groups, 10), [5, 2, 3, 1]);
     assert_eq!(largest(&groups, 0), [0_u64; 0]);
     // Flushed, but the frame is not yet synced: the entries still use memory, and another flush would free little.
@@ -163,7 +163,7 @@ fn truncated_entries_pin_their_file_until_synced() {
     }
     let gone = groups.get(GroupId(1)).and_then(|g| g.replica.as_ref()?.truncation(Index(0))).expect("nothing is committed");
     let file = groups.get(GroupId(1)).and_then(|g| g.tail.needed_file());
-    groups.truncate(GroupId(1), &gone, file.expect("nothing is settled"));
+    groups.truncate(GroupId(1), &gone, file.expect("nothing is flushed"));
     groups.check();
     assert_eq!((file, groups.needed_file(), groups.unsettled_bytes()), (Some(3), Some(3), 0), "a crash now would bring them back");
     groups.let_go(3);
@@ -182,5 +182,5 @@ fn flush_thresholds_are_staggered() {
     }
     let near = |id: u64, (a, b): (u64, u64)| of(a, id, 0).abs_diff(of(b, id, 0)) < bytes / 32;
     let together = (0..100).flat_map(|id| [(1, 2), (2, 3), (1, 3)].map(|pair| near(id, pair))).filter(|near| *near).count();
-    assert!(together < 60, "replicas of one group are settled at once, {together} pairs of 300");
+    assert!(together < 60, "replicas of one group are flushed at once, {together} pairs of 300");
 }

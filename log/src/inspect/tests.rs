@@ -32,13 +32,13 @@ fn journal() -> Vec<u8> {
 fn journal_file_is_described_commit_by_commit() {
     let told = describe(&journal(), true);
     let expected = "\
-journal file 4 of home 3, node 2, cluster 0000000000000001: 65536 bytes, life 0000000000000005
-byte       4096  flush        7  1 frames, 44 bytes
+journal file 4 of log directory 3, node 2, cluster 0000000000000001: 65536 bytes, nonce 0000000000000005
+byte       4096  commit        7  1 frames, 44 bytes
 byte       4160    Trim group 6 to offset 72340172838076673
-byte       8192  flush        8  mark of the flush before
-byte      12288  flush        9  1 frames, 44 bytes
+byte       8192  commit        8  sync marker for the previous commit
+byte      12288  commit        9  1 frames, 44 bytes
 byte      12352    Trim group 6 to offset 144680345676153346
-ends at byte 16384; behind it are zeros, old bytes of an earlier life, or a flush that was never synced
+ends at byte 16384; the rest is zeros, stale data from before recycling, or an unsynced commit
 ";
     assert_eq!(told, expected);
 }
@@ -48,13 +48,13 @@ fn corruption_is_reported_with_its_position_and_skipped() {
     let mut bytes = journal();
     bytes[8200] ^= 1;
     let told = describe(&bytes, false);
-    assert!(told.contains("DAMAGED at byte 8192: the header of a flush was written, and is not what was written"), "{told}");
-    assert!(told.contains("DAMAGED at byte 8192: flush 9 at byte 12288 proves"), "{told}");
+    assert!(told.contains("DAMAGED at byte 8192: corrupt commit header"), "{told}");
+    assert!(told.contains("DAMAGED at byte 8192: commit 9 at byte 12288 proves"), "{told}");
     let mut bytes = journal();
     bytes[4096 + 64 + 40] ^= 1;
     let told = describe(&bytes, false);
-    assert!(told.contains("DAMAGED at byte 4096: a sector was written, and is not"), "{told}");
-    assert!(told.contains("flush        9"), "{told}");
+    assert!(told.contains("DAMAGED at byte 4096: corrupt sector"), "{told}");
+    assert!(told.contains("commit        9"), "{told}");
 }
 
 proptest! {

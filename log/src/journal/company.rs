@@ -129,7 +129,7 @@ mod tests {
             }
             waits
         });
-        assert!(waits.count() < 15, "one client alone");
+        assert!(waits.count() < 15, "a single client");
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! | name | what |
 //! |---|---|
 //! | `NNNNNNNN.jnl` | live or prepared: its header is valid and synced, and its number is the name's |
-//! | `NNNNNNNN.spare` | written once from end to end, not in use; its header says so, or means nothing |
-//! | `*.tmp` | in the making; removed at start |
+//! | `NNNNNNNN.spare` | written once from end to end, not in use; its header is marked unused or ignored |
+//! | `*.tmp` | being created; removed at startup |
 //!
 //! A file is zero-filled before it is renamed into use, so a commit never allocates: it cannot hit a full disk, and its sync records no new extents. A retired file is renamed and the directory synced before its contents change, so every `.jnl` file left by a crash is intact.
 //!

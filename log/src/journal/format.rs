@@ -1,21 +1,21 @@
 //! On-disk format of a journal file: file header, commit headers and frames. No I/O. Integers are little-endian, except inside record batches.
 //!
 //! ```text
-//! file      | block 0: file header | flush | flush | ... | old bytes of an earlier life, or zeros |
+//! file      | block 0: file header | commit | commit | ... | stale data or zeros |
 //!
 //! file header, 64 B, the rest of the block zeros
 //!   0      4         8            16        24     26          28         32         40      48         56       60    64
-//!   | MPJ1 | version | cluster id | node id | home | reserved  | reserved | file_seq | nonce | file len | reserved | crc |
+//!   | MPJ1 | version | cluster id | node id | dir  | reserved  | reserved | file_seq | nonce | file len | reserved | crc |
 //!
-//! flush: begins at a block boundary, is one write, and one sync covers it. Its content lies in sectors: see [`super::sector`].
+//! commit: block-aligned, one write and one sync. Stored in sectors: see [`super::sector`].
 //!   | 504 B content, crc, stamp | 504 B content, crc, stamp | ... zeros up to the block's end, in sectors too |
 //!
-//! content of a flush
-//!   | flush header 64 B | frames ... | zeros |
+//! content of a commit
+//!   | commit header 64 B | frames ... | zeros |
 //!
-//! flush header, 64 B
+//! commit header, 64 B
 //!   0      4            8       16          24         32         36       40         44          48         60    64
-//!   | MPJF | frames u32 | nonce | flush_seq | position | body len | stamp  | prev crc | reserved | reserved | crc |
+//!   | MPJF | frames u32 | nonce | commit_seq| position | body len | stamp  | prev crc | reserved | reserved | crc |
 //!
 //! frame: head, then payload
 //!   0     4          8      9        10       12      20      28     36        len
@@ -70,7 +70,7 @@ pub struct FileHeader {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Wrong magic: the position is unwritten or corrupt.
-    #[error("no magic {expected:?}, found {found:?}")]
+    #[error("bad magic: expected {expected:?}, found {found:?}")]
     Magic {
         /// The expected magic.
         expected: [u8; 4],
@@ -229,7 +229,7 @@ impl FlushHeader {
         };
         r.take(16)?;
         let crc = r.u32()?;
-        check_crc("flush header", &bytes[..60], crc)?;
+        check_crc("commit header", &bytes[..60], crc)?;
         Ok((header, crc))
     }
 

@@ -120,7 +120,7 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Fo
     let cut_short = without.is_some_and(|i| i > 0 && i + 1 == found.live.len());
     if (without.is_some() && !cut_short) || (found.live.is_empty() && base.header.file_seq > 1) {
         let file = &files[without.unwrap_or(0)];
-        let what = "the checkpoint is damaged or missing; it was synced, since something follows it or the file before is gone";
+        let what = "the checkpoint is damaged or missing; it was synced, since later data exists or the previous file was retired";
         return Err(corrupt(&file.path, FIRST_FLUSH, file.header.file_len - FIRST_FLUSH, what.into()));
     }
     if let Some(header) = &end.suspect {
@@ -161,7 +161,7 @@ pub async fn defuse<R: Rt>(found: &Found<R>) -> Result<()> {
     };
     let bytes = file.file.read_at(torn.position, torn.len as usize).await?;
     let (header, _) = FlushHeader::decode(&bytes)
-        .map_err(|error| corrupt(&file.path, torn.position, torn.len, format!("it was read before, and now: {error}")))?;
+        .map_err(|error| corrupt(&file.path, torn.position, torn.len, format!("commit header changed during recovery: {error}")))?;
     let mut stampless = file.file.buf(bytes.len());
     stampless.put(&bytes);
     disarm(&header.seal(), stampless.filled());
@@ -222,7 +222,7 @@ async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut Found<R>) -> Resu
             Ok(()) => {}
             Err(Fault::Torn { .. }) => return Ok((position, Some(header))),
             Err(Fault::Rotten { position }) => {
-                let what = format!("a sector of flush {} was written, and is not what was written", header.flush_seq);
+                let what = format!("corrupt sector in commit {}", header.flush_seq);
                 return Err(corrupt(&file.path, position, SECTOR_BYTES as u64, what));
             }
             Err(Fault::Senseless(error)) => return Err(senseless(file, position, header.disk_len(), &error)),
@@ -264,7 +264,7 @@ async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Ch
                         end.position,
                         header.disk_len(),
                         format!(
-                            "sectors of flush {} are missing; flush {} at byte {} of {} proves that it was synced",
+                            "sectors of commit {} are missing; commit {} at byte {} of {} proves that it was synced",
                             header.flush_seq,
                             proof.flush_seq,
                             proof.position,
@@ -284,21 +284,21 @@ async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Ch
 
 fn missing<R: Rt>(file: &JournalFile<R>, position: u64, chain: &Chain, proof: &Path, at: u64) -> LogError {
     let len = if proof == file.path { at.saturating_sub(position) } else { file.header.file_len.saturating_sub(position) };
-    let what = format!("flush {} is missing; a later flush at byte {at} of {} proves that it was synced", chain.next_seq, proof.display());
+    let what = format!("commit {} is missing; a later commit at byte {at} of {} proves that it was synced", chain.next_seq, proof.display());
     corrupt(&file.path, position, len, what)
 }
 
 fn unchained<R: Rt>(file: &JournalFile<R>, position: u64) -> LogError {
-    corrupt(&file.path, position, BLOCK_BYTES as u64, "the flush does not follow the one before it".into())
+    corrupt(&file.path, position, BLOCK_BYTES as u64, "the commit does not follow the one before it".into())
 }
 
 fn rotten<R: Rt>(file: &JournalFile<R>, position: u64, error: &FormatError) -> LogError {
-    let what = format!("the header of a flush was written, and is not what was written: {error}");
+    let what = format!("corrupt commit header: {error}");
     corrupt(&file.path, position, SECTOR_BYTES as u64, what)
 }
 
 fn senseless<R: Rt>(file: &JournalFile<R>, position: u64, len: u64, error: &FormatError) -> LogError {
-    corrupt(&file.path, position, len, format!("checksums are right, but {error}"))
+    corrupt(&file.path, position, len, format!("checksums are valid, but {error}"))
 }
 
 /// Returns the sequence number of the first commit in the oldest file.
@@ -307,8 +307,8 @@ async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
     let block = window.at(FIRST_FLUSH, BLOCK_BYTES).await?;
     match FlushHeader::decode(block) {
         Ok((header, _)) if header.belongs(&base.header, FIRST_FLUSH) => Ok(header.flush_seq),
-        Ok(_) => Err(corrupt(&base.path, FIRST_FLUSH, BLOCK_BYTES as u64, "the first flush is of another place".into())),
-        Err(error) => Err(corrupt(&base.path, FIRST_FLUSH, BLOCK_BYTES as u64, format!("the first flush: {error}"))),
+        Ok(_) => Err(corrupt(&base.path, FIRST_FLUSH, BLOCK_BYTES as u64, "the first commit belongs to another file or position".into())),
+        Err(error) => Err(corrupt(&base.path, FIRST_FLUSH, BLOCK_BYTES as u64, format!("the first commit: {error}"))),
     }
 }
 
@@ -327,9 +327,9 @@ async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64
         file.close().await?;
         let known = header.file_seq == NOT_IN_USE || files.iter().any(|file| file.header.nonce == header.nonce);
         if !known && !is_spare(rt, dir, spares, header.nonce).await? {
-            return Err(LogError::Foreign { file: path, what: format!("it says number {}, expected {seq}", header.file_seq) });
+            return Err(LogError::Foreign { file: path, what: format!("header has file number {}, expected {seq}", header.file_seq) });
         }
-        tracing::warn!(file = %path.display(), "an old name of a file that is in other use, or in none, has come back: removed");
+        tracing::warn!(file = %path.display(), "removing a stale name of a recycled or unused journal file");
         rt.remove(&path).await?;
         rt.sync_dir(dir).await?;
     }
@@ -337,7 +337,7 @@ async fn open_all<R: Rt>(rt: &R, dir: &Path, seqs: &[u64], spares: &BTreeSet<u64
         let (one, next) = (pair[0].header.file_seq, pair[1].header.file_seq);
         if next != one + 1 {
             let missing = journal_path(dir, one + 1);
-            return Err(corrupt(&missing, 0, 0, format!("missing, though files {one} and {next} are there")));
+            return Err(corrupt(&missing, 0, 0, format!("journal file is missing between files {one} and {next}")));
         }
     }
     Ok(files)
@@ -369,10 +369,10 @@ async fn open<R: Rt>(rt: &R, dir: &Path, seq: u64, config: &LogConfig) -> Result
     for (what, found, ours) in [
         ("cluster", header.cluster_id, config.cluster_id),
         ("node", header.node_id, config.node_id),
-        ("journal home", u64::from(header.home), u64::from(config.home)),
+        ("log directory", u64::from(header.home), u64::from(config.home)),
     ] {
         if found != ours {
-            return Err(LogError::Foreign { file: path, what: format!("it says {what} {found}, expected {ours}") });
+            return Err(LogError::Foreign { file: path, what: format!("header has {what} {found}, expected {ours}") });
         }
     }
     let len = file.len().await?;
@@ -394,7 +394,7 @@ async fn list<R: Rt>(rt: &R, dir: &Path) -> Result<(Vec<u64>, BTreeSet<u64>)> {
             Name::Journal(seq) => seqs.push(seq),
             Name::Spare(seq) => _ = spares.insert(seq),
             Name::Unfinished => rt.remove(&dir.join(name)).await?,
-            Name::Foreign => tracing::warn!(file = %dir.join(name).display(), "not a file of the journal: left alone"),
+            Name::Foreign => tracing::warn!(file = %dir.join(name).display(), "ignoring unknown file in the journal directory"),
         }
     }
     seqs.sort_unstable();

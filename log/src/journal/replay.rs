@@ -110,7 +110,7 @@ impl Replay {
             }
             FrameKind::Members => {
                 let Some(replica) = &mut group.replica else {
-                    return shape(format!("members of group {}, which is no replica", head.group));
+                    return shape(format!("members of group {}, which is not a replica", head.group));
                 };
                 replica.members = Members::decode(&mut r)?;
             }
@@ -165,7 +165,7 @@ impl Replay {
             let (start, settled) = (group.start_offset, group.settled.index);
             if start > group.lasting_offset() {
                 let end = group.lasting_offset();
-                return shape(format!("group {} begins at offset {start}, and what is committed of it ends at {end}", group.id));
+                return shape(format!("group {} starts at offset {start}, past its high watermark {end}", group.id));
             }
             let _ = group.tail.trim(start, settled);
             let _ = group.tail.release(settled);
@@ -173,7 +173,7 @@ impl Replay {
             let missing = group.last_index.0 - settled.0;
             if group.tail.unsettled() as u64 != missing {
                 return shape(format!(
-                    "group {} has {missing} entries after the settled entry {settled}, of which the journal holds {}",
+                    "group {} has {missing} entries after the flushed entry {settled}, of which the journal holds {}",
                     group.id,
                     group.tail.unsettled()
                 ));
@@ -189,7 +189,7 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
     if let Some(replica) = &group.replica
         && replica.terms.last().is_some_and(|last| last > head.term)
     {
-        return shape(format!("entry {} of group {} in term {}, which is over", head.index, head.group, head.term));
+        return shape(format!("entry {} of group {} has stale term {}", head.index, head.group, head.term));
     }
     let payload = || Bytes::copy_from_slice(frame.payload);
     if head.variant == EntryKind::Raft as u8 && group.replica.is_some() {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   0                          504        508        512
-//!   | content of the flush ... | crc u32  | stamp u32 |
+//!   | content of the commit... | crc u32  | stamp u32 |
 //! ```
 //!
 //! `stamp` is random per commit, from 1 to 2^31 - 1. The first sector of a commit, its head, also has the top bit set. `crc` is the CRC-32 of the content, seeded by [`Seal::start`] from the stamp, the file's nonce and the sector's position, so stale and misdirected sectors fail the check.
@@ -95,7 +95,7 @@ impl Seal {
         let mut hasher = FRESH.with(Clone::clone);
         hasher.update(content);
         // CRC is linear, so the seed's contribution can be computed separately.
-        hasher.finalize() ^ begun::behind_content(self.start(position))
+        hasher.finalize() ^ crc_seed::behind_content(self.start(position))
     }
 
     /// Writes the trailer of a sector whose content is in place.
@@ -120,7 +120,7 @@ impl Seal {
 }
 
 /// Contribution of a CRC-32 seed to the final checksum.
-mod begun {
+mod crc_seed {
     use super::CONTENT_BYTES;
 
     /// CRC-32's polynomial (IEEE 802.3), reflected.

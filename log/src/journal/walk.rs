@@ -5,13 +5,13 @@
 //! | found at the expected place | anything valid and later | verdict |
 //! |---|---|---|
 //! | header and all sectors good | - | accept |
-//! | a sector that was written and is not what was written | - | **corrupt** |
-//! | header good, sectors that were not written | no | the sync never ended, nobody was told: torn, cut |
+//! | a fully written sector with a bad checksum | - | **corrupt** |
+//! | header good, sectors that were not written | no | torn, never acknowledged: discard |
 //! | header good, sectors that were not written | yes | **corrupt** |
 //! | no valid header, and it was not written | no | the end of the journal |
 //! | no valid header | yes | **corrupt** |
-//! | any of these | a header that was written, and is not what was written | **corrupt** |
-//! | a valid header with a later number | (itself) | **corrupt**: flushes between are missing |
+//! | any of these | a fully written but invalid header | **corrupt** |
+//! | a valid header with a later number | (itself) | **corrupt**: commits between are missing |
 //!
 //! "Later" means a valid header with the right position and nonce and a higher commit number, in the rest of the file or any later file. A lower number is a remnant of an earlier crash and proves nothing.
 
@@ -56,7 +56,7 @@ pub fn look(block: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Lo
         Err(error) => return Look::Nothing(error),
     };
     if !header.belongs(file, position) {
-        return Look::Nothing(FormatError::Shape { what: "a flush of another place or of an earlier life of the file".into() });
+        return Look::Nothing(FormatError::Shape { what: "commit belongs to another position or an earlier incarnation of the file".into() });
     }
     if header.flush_seq > chain.next_seq {
         Look::Later(header)

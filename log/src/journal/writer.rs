@@ -76,7 +76,7 @@ fn take_next<R: Rt>(state: &mut State<R>, config: &LogConfig) -> Option<Next<R>>
     }
     let gather = state.sealed.pop_front()?;
     let live = state.live.iter().rev().find(|live| live.file.header.file_seq == gather.file_seq);
-    let file = live.expect("a file stays live until all of its gathers are written").file.clone();
+    let file = live.expect("a file stays live until all of its batches are written").file.clone();
     Some((gather, file))
 }
 
@@ -113,7 +113,7 @@ async fn flush<R: Rt>(home: &Rc<Home<R>>, gather: Gather<Buf<R>>, file: Rc<Journ
         }
     };
     if let Err(error) = written {
-        let why = format!("journal: {error}; a failed write or sync is not retried, since what it lost is unknown");
+        let why = format!("journal: {error}; a failed write or sync is not retried, since data may have been lost");
         home.journal.stop(&why);
         home.rt.halt(&why);
     }

@@ -252,7 +252,7 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
     assert_eq!(p.aborted(Offset(0), Offset(20)), [given_up]);
     assert_eq!(p.aborted(Offset(13), Offset(14)), [given_up], "its marker is still to come");
     assert_eq!(p.aborted(Offset(14), Offset(20)), []);
-    assert_eq!(p.aborted(Offset(0), Offset(10)), [], "it begins behind that");
+    assert_eq!(p.aborted(Offset(0), Offset(10)), [], "it starts after the range");
     // The marker has begun a new epoch, with sequences from 0 on.
     assert!(matches!(p.check(&transactional(1, 0, 2), 0, DAY), Err(LogError::ProducerFenced { current: 1, .. })));
     assert!(matches!(p.check(&transactional(1, 1, 2), 0, DAY), Err(LogError::OutOfOrderSequence { expected: 0, .. })));
@@ -265,7 +265,7 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
     assert_eq!(p.first_open(), Some(Offset(14)));
     assert_eq!(p.check(&transactional(2, 0, 1), 0, DAY).expect("the first protocol keeps the epoch"), None);
     p.record(&marker(1, 1), end(true, 2), Offset(17), 0);
-    assert_eq!((p.first_open(), p.aborted(Offset(0), Offset(99)).len()), (None, 1), "what was committed is not told");
+    assert_eq!((p.first_open(), p.aborted(Offset(0), Offset(99)).len()), (None, 1), "committed transactions are not listed");
     p.trim(Offset(14));
     assert_eq!(p.aborted(Offset(0), Offset(99)), []);
     p.check_invariants();
@@ -275,7 +275,7 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
 fn open_transactions_are_bounded_and_never_expire() {
     let mut p = Producers::default();
     for id in 0..OPEN_MAX as i64 {
-        assert_eq!(p.check(&transactional(id, 0, 0), 0, DAY).expect("there is room"), None);
+        assert_eq!(p.check(&transactional(id, 0, 0), 0, DAY).expect("below the limit"), None);
         p.record(&transactional(id, 0, 0), None, Offset(id as u64), 0);
     }
     let more = transactional(OPEN_MAX as i64, 0, 0);

@@ -31,7 +31,7 @@ fn four() -> Group {
 }
 
 fn replica(group: &Group) -> &Replica {
-    group.replica.as_ref().expect("it is one")
+    group.replica.as_ref().expect("the group is a replica")
 }
 
 #[test]
@@ -40,10 +40,10 @@ fn truncation_restores_end_offset_timestamp_and_producers() {
     group.commit(Index(1));
     let gone = replica(&group).truncation(Index(1)).expect("only the first is committed");
     assert_eq!((gone.end_offset, gone.max_timestamp), (Offset(1), Some(1_000)));
-    let _ = group.apply_truncation(&gone).expect("it may go");
+    let _ = group.apply_truncation(&gone).expect("a valid truncation");
     group.check();
     assert_eq!((group.last_index, group.end_offset, group.max_timestamp), (Index(1), Offset(1), Some(1_000)));
-    assert_eq!(replica(&group).terms.of(Index(2)), Some(Term(1)), "the run of term 1 goes on for whoever asks");
+    assert_eq!(replica(&group).terms.of(Index(2)), Some(Term(1)), "the last run is open-ended");
     let again = batch(1, 9, producer(1)).1;
     assert!(matches!(group.producers.check(&again, 0, u64::MAX), Ok(None)), "its second batch is new again");
     let first = batch(0, 9, producer(0)).1;
@@ -51,7 +51,7 @@ fn truncation_restores_end_offset_timestamp_and_producers() {
     // Truncating everything removes the producer.
     let mut none = four();
     let gone = replica(&none).truncation(Index(0)).expect("nothing is committed");
-    let _ = none.apply_truncation(&gone).expect("it may go");
+    let _ = none.apply_truncation(&gone).expect("a valid truncation");
     assert!(none.producers.is_empty() && none.max_timestamp.is_none() && replica(&none).terms.last().is_none());
 }
 

@@ -83,7 +83,7 @@ fn idle_group_expires_completely() {
     assert_eq!(start(&holdings(), &config(Some(HOUR), None), 6 * HOUR), Some(Offset(35)));
     let empty = Holdings { start: Offset(35), ..holdings() };
     let decision = decide(&empty, batches(30, &[4 * HOUR; 5]).into_iter(), &config(Some(HOUR), None), 6 * HOUR);
-    assert_eq!(decision, Decision { start: None, look_ms: NEVER }, "nothing is left to go");
+    assert_eq!(decision, Decision { start: None, look_ms: NEVER }, "nothing is left to expire");
 }
 
 #[test]

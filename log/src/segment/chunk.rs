@@ -233,10 +233,10 @@ pub fn check_entries(header: &BlockHeader, raw: &Bytes) -> Result<(), Damage> {
         if kind != EntryKind::Batch {
             continue;
         }
-        let batch = Header::parse(&payload).map_err(|e| Damage(format!("entry {count} of a block is no batch: {e}")))?;
+        let batch = Header::parse(&payload).map_err(|e| Damage(format!("entry {count} of a block is not a batch: {e}")))?;
         if batch.batch_len != payload.len() || batch.base_offset < at || batch.next_offset() > header.next_offset.0 {
             return Err(Damage(format!(
-                "a batch of {} bytes (its head says {}) with offsets {}..{}, where {at}..{} are left",
+                "a batch of {} bytes (its header says {}) with offsets {}..{}, where {at}..{} are left",
                 payload.len(),
                 batch.batch_len,
                 batch.base_offset,
@@ -246,5 +246,5 @@ pub fn check_entries(header: &BlockHeader, raw: &Bytes) -> Result<(), Damage> {
         }
         at = batch.next_offset();
     }
-    if count == header.count { Ok(()) } else { Err(Damage(format!("{count} entries in a block, its head says {}", header.count))) }
+    if count == header.count { Ok(()) } else { Err(Damage(format!("{count} entries in a block, its header says {}", header.count))) }
 }

@@ -144,7 +144,7 @@ impl<R: Rt> SegmentFile<R> {
         let len = self.file.len().await?;
         let from = len.saturating_sub(BLOCK_BYTES as u64);
         if len < HEADER_BYTES + BLOCK_BYTES as u64 || !len.is_multiple_of(BLOCK_BYTES as u64) {
-            return Err(corrupt(&self.path, from, len - from, Damage(format!("{len} bytes are no sealed segment"))));
+            return Err(corrupt(&self.path, from, len - from, Damage(format!("invalid length for a sealed segment: {len} bytes"))));
         }
         let last = self.file.read_at(from, BLOCK_BYTES).await?;
         let tail = decode_tail(&last, len).map_err(|d| corrupt(&self.path, len - TAIL_BYTES as u64, TAIL_BYTES as u64, d))?;
@@ -210,7 +210,7 @@ impl<R: Rt> SegmentFile<R> {
             pieces.push((part, skip..skip + take));
             if !whole {
                 let at = position + (len - left) as u64;
-                return Err(corrupt(&self.path, at, left as u64, Damage("the file ends here".into())));
+                return Err(corrupt(&self.path, at, left as u64, Damage("unexpected end of file".into())));
             }
             skip = 0;
         }
@@ -231,10 +231,10 @@ impl<R: Rt> SegmentFile<R> {
         let head = self.file.read_at(0, BLOCK_BYTES).await?;
         let header = SegmentHeader::decode(&head).map_err(|d| corrupt(&self.path, 0, HEADER_BYTES, d))?;
         if header != self.header {
-            return Err(corrupt(&self.path, 0, HEADER_BYTES, Damage("the head is another one than it was".into())));
+            return Err(corrupt(&self.path, 0, HEADER_BYTES, Damage("the header has changed since it was first read".into())));
         }
         if self.index(rt, bound).await? != index {
-            return Err(corrupt(&self.path, 0, 0, Damage("the index is another one than it was".into())));
+            return Err(corrupt(&self.path, 0, 0, Damage("the index has changed since it was first read".into())));
         }
         Ok(())
     }
@@ -247,7 +247,7 @@ impl<R: Rt> SegmentFile<R> {
         if BlockIndex::of(block.position, &header) == *block {
             Ok(())
         } else {
-            Err(damaged(Damage("the block is not what the index says".into())))
+            Err(damaged(Damage("the block does not match the index".into())))
         }
     }
 
@@ -290,7 +290,7 @@ type Piece<R> = (<<R as Rt>::File as File>::Read, Range<usize>);
 pub fn unpack_checked(group: GroupId, block: &BlockIndex, whole: &Bytes) -> Result<Bytes, Damage> {
     let (header, data) = check_block(group, block.position, whole)?;
     if BlockIndex::of(block.position, &header) != *block {
-        return Err(Damage("the block is not what the index says".into()));
+        return Err(Damage("the block does not match the index".into()));
     }
     let raw = match header.codec {
         Codec::Raw if data.len() == header.raw_len as usize => whole.slice_ref(data),

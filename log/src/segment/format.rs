@@ -246,10 +246,10 @@ impl BlockHeader {
             max_timestamp: r.i64()?,
         };
         if header.raw_len as usize > RAW_BYTES_MAX || header.stored_len as usize > RAW_BYTES_MAX {
-            return damage(format!("a block of {} bytes, {} raw, is larger than any that is written", header.stored_len, header.raw_len));
+            return damage(format!("a block of {} bytes, {} raw, exceeds the maximum size", header.stored_len, header.raw_len));
         }
         if header.first_index > header.last_index || header.first_offset > header.next_offset {
-            return damage("a block whose first index or offset lies behind its last".to_string());
+            return damage("a block's first index or offset is greater than its last".to_string());
         }
         Ok(Some(header))
     }
@@ -288,7 +288,7 @@ pub fn unpack(header: &BlockHeader, data: &[u8]) -> Result<Vec<u8>, Damage> {
         Codec::Zstd => zstd::bulk::decompress(data, header.raw_len as usize).map_err(|e| Damage(format!("block data: {e}")))?,
     };
     if raw.len() != header.raw_len as usize {
-        return damage(format!("a block of {} raw bytes, its head says {}", raw.len(), header.raw_len));
+        return damage(format!("a block of {} raw bytes, its header says {}", raw.len(), header.raw_len));
     }
     Ok(raw)
 }

@@ -156,7 +156,7 @@ impl<R: Rt> GroupSegments<R> {
                 Some(segment) if mark.is_some_and(|m| segment.base_offset <= m.name.base_offset) => found.push(segment),
                 Some(_) => leftover.push(name),
                 None if name.ends_with(".tmp") => leftover.push(name),
-                None => tracing::warn!(file = %dir.join(&name).display(), "not a file of ours; left alone"),
+                None => tracing::warn!(file = %dir.join(&name).display(), "ignoring unknown file in a segment directory"),
             }
         }
         let this = Self::new(handles, dir, group);
@@ -343,7 +343,7 @@ impl<R: Rt> GroupSegments<R> {
         Times { now_ms, first_ms, last_ms }: Times,
     ) -> Result<Mark> {
         let (Some(first), Some(last)) = (batch.first(), batch.last()) else {
-            unreachable!("settling never appends nothing");
+            unreachable!("a flush has at least one entry");
         };
         let (base_offset, base_index, last_index) = (first.base_offset, first.index, last.index);
         let mut growing = self.growing().await?;
@@ -366,18 +366,18 @@ impl<R: Rt> GroupSegments<R> {
         };
         let (position, before) = {
             let mut state = self.state.borrow_mut();
-            let active = state.active.as_mut().expect("loaded or begun above; only settling takes it away");
+            let active = state.active.as_mut().expect("loaded or created above; only the flusher removes it");
             if let Some(loaded) = active.loaded.as_mut().filter(|_| active.position == HEADER_BYTES) {
                 // It may have been empty for long.
                 loaded.created_ms = first_ms;
             }
-            assert_eq!(active.next_offset, base_offset, "settled entries must follow the segment");
+            assert_eq!(active.next_offset, base_offset, "flushed entries must follow the segment");
             (active.position, active.loaded.as_ref().map_or_else(Vec::new, |loaded| last_blocks(&loaded.index)))
         };
         let options = ChunkOptions { group: self.group, position, level };
         let (len, blocks) = self.write(&file, batch, next_offset, options, before).await?;
         let mut state = self.state.borrow_mut();
-        let active = state.active.as_mut().expect("only settling takes it away, and that is us");
+        let active = state.active.as_mut().expect("only this flush could remove the active segment");
         (active.position, active.arrived_ms) = (position + len as u64, last_ms);
         (active.next_offset, active.last_index) = (next_offset, last_index);
         let loaded = active.loaded.as_mut().expect("loaded or begun above");
@@ -471,7 +471,7 @@ impl<R: Rt> GroupSegments<R> {
         let index = file.index(self.handles.rt(), Bound::Position(position)).await?;
         let end = index.last().map_or(name.base_offset, |last| last.next_offset);
         if end < next_offset {
-            let what = format!("blocks up to byte {position} answer up to offset {end}, the journal says {next_offset}");
+            let what = format!("blocks up to byte {position} end at offset {end}, but the journal records {next_offset}");
             return Err(corrupt(&file.path, 0, position, Damage(what)));
         }
         {

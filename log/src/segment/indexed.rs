@@ -57,7 +57,7 @@ fn entries_of<'a>(block: &'a BlockIndex, raw: &'a Bytes) -> impl Iterator<Item =
         let entry = Entry { index, term: block.term, kind, base_offset, payload };
         index = index.next();
         if kind == EntryKind::Batch {
-            let header = Header::parse(&entry.payload).map_err(|e| Damage(format!("an entry of a block is no batch: {e}")))?;
+            let header = Header::parse(&entry.payload).map_err(|e| Damage(format!("an entry of a block is not a batch: {e}")))?;
             base_offset = header.next_offset().into();
         }
         Ok(entry)

@@ -19,7 +19,7 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
         Ok(h) => {
             let _ = writeln!(
                 out,
-                "segment of group {}, generation {}, from offset {} (entry {}), begun at {} ms",
+                "segment of group {}, generation {}, from offset {} (entry {}), created at {} ms",
                 h.group, h.generation, h.base_offset, h.base_index, h.created_ms
             );
             h.group
@@ -65,7 +65,7 @@ pub fn describe(bytes: &[u8], entries_too: bool) -> String {
         Some((t, Err(d))) => {
             let _ = writeln!(out, "DAMAGED footer at byte {}: {d}", t.footer);
         }
-        None => out.push_str("not sealed: the journal says how far it counts\n"),
+        None => out.push_str("not sealed: the journal records its valid length\n"),
     }
     out
 }

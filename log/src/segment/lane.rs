@@ -36,7 +36,7 @@ impl<R: Rt> Lane<R> {
     /// Waits for a permit, in FIFO order.
     pub(super) async fn turn(&self) -> Turn<'_> {
         let turns = if self.rt.mono() < self.makes_way.get() { TURNS } else { 1 };
-        self.turns.acquire_many(turns).await.expect("nobody closes a lane")
+        self.turns.acquire_many(turns).await.expect("the semaphore is never closed")
     }
 }
 

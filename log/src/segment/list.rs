@@ -92,7 +92,7 @@ pub fn decode_list_tail(group: GroupId, end: u64, last: &[u8]) -> Result<ListTai
     let Some(from) = last.len().checked_sub(LIST_TAIL_BYTES) else { return Err(Damage("too short for a list of blocks".into())) };
     let mut r = Reader::new(&last[from..]);
     if r.take(4)? != TAIL_MAGIC {
-        return Err(Damage("no list of blocks ends here".into()));
+        return Err(Damage("block list trailer is missing".into()));
     }
     let (expected, found) = (r.u32()?, crc(group, end, &last[from + 8..]));
     if expected != found {
@@ -119,20 +119,20 @@ pub fn decode_list(group: GroupId, end: u64, tail: &ListTail, list: &[u8]) -> Re
     }
     let mut r = Reader::new(covered);
     if r.take(4)? != FRONT_MAGIC || r.u32()? as usize != list.len() {
-        return Err(Damage("a list of blocks without its front".into()));
+        return Err(Damage("block list has an invalid header".into()));
     }
     let mut blocks: Vec<BlockIndex> = Vec::with_capacity(covered.len() / INDEX_ENTRY_BYTES);
     for _ in 0..tail.count {
         let block = BlockIndex::decode(&mut r)?;
         let after = blocks.last().map_or(HEADER_BYTES, BlockIndex::end);
         if block.position < after || block.position.checked_add(u64::from(block.len)).is_none_or(|end| end > tail.position) {
-            return Err(Damage(format!("a list names a block of {} bytes at byte {}, which cannot be", block.len, block.position)));
+            return Err(Damage(format!("block list has an invalid block of {} bytes at byte {}", block.len, block.position)));
         }
         blocks.push(block);
     }
     match blocks.first() {
         Some(first) if first.position.is_multiple_of(BLOCK_BYTES as u64) => Ok(blocks),
-        _ => Err(Damage("the first block that a list names begins no chunk".into())),
+        _ => Err(Damage("the first block of a block list does not start a chunk".into())),
     }
 }
 

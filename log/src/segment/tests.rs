@@ -252,7 +252,7 @@ fn corruption_is_reported_and_never_served() {
                 Ok(out) => assert_eq!(offsets(&out), (0..600).collect::<Vec<_>>(), "{} byte {position}", path.display()),
                 Err(LogError::Corrupt { file, position: at, len, .. }) => {
                     assert_eq!(file, path);
-                    assert!(at <= position && position < at + len.max(1), "byte {position} is told as {at}+{len}");
+                    assert!(at <= position && position < at + len.max(1), "byte {position} is reported as {at}+{len}");
                     told += 1;
                 }
                 Err(other) => panic!("{other}"),

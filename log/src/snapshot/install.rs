@@ -77,10 +77,10 @@ impl<R: Rt> Log<R> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let refuse = |what: String| LogError::Replica { group, what: format!("a snapshot of entry {}: {what}", m.index) };
-        let before = g.replica.as_ref().ok_or_else(|| refuse("the group is alone".into()))?;
+        let before = g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated".into()))?;
         if m.index <= before.committed || *installs != before.installs + 1 || members.len() > MEMBERS_BYTES_MAX {
             return Err(refuse(format!(
-                "{} is committed, {} were installed, members in {} bytes",
+                "cannot install with commit index {}, {} earlier installs and {} bytes of membership",
                 before.committed,
                 before.installs,
                 members.len()

@@ -92,7 +92,7 @@ impl Manifest {
 
     /// Decodes and validates a manifest.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let shape = |what: String| Err(FormatError::Shape { what: format!("a snapshot's manifest: {what}") });
+        let shape = |what: String| Err(FormatError::Shape { what: format!("invalid snapshot manifest: {what}") });
         let mut r = Reader::new(bytes);
         let version = r.u8()?;
         if version != VERSION {
@@ -121,7 +121,7 @@ impl Manifest {
         }
         match this.wrong() {
             None if r.left() == 0 => Ok(this),
-            None => shape(format!("{} bytes behind the end", r.left())),
+            None => shape(format!("{} trailing bytes", r.left())),
             Some(what) => shape(what.into()),
         }
     }
@@ -138,7 +138,7 @@ impl Manifest {
         let whole =
             |file: &SnapshotFile| file.bytes >= HEADER_BYTES && file.bytes.is_multiple_of(BLOCK_BYTES as u64) && file.bytes <= bound;
         if !self.files.iter().all(whole) || self.files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.bytes)).is_none() {
-            return Some("a segment of it is no whole blocks");
+            return Some("a segment's length is not a whole number of blocks");
         }
         if self.files.windows(2).any(|pair| pair[0].name.base_offset >= pair[1].name.base_offset) {
             return Some("its segments are out of order");
@@ -146,7 +146,7 @@ impl Manifest {
         match (self.files.first(), self.files.last()) {
             (Some(first), Some(last)) if first.name.base_offset <= self.start_offset && last.name.base_offset <= self.next_offset => None,
             (None, None) if self.start_offset == self.next_offset => None,
-            _ => Some("its segments do not hold what it retains"),
+            _ => Some("its segments do not cover the retained offsets"),
         }
     }
 }

@@ -42,11 +42,11 @@ impl<R: Rt> Log<R> {
     /// [`LogError::Full`] if another one is being received, [`LogError::DiskFull`] if it would leave less than the reserve.
     pub async fn receive(&self, group: GroupId, manifest: Manifest) -> Result<Receiving<R>> {
         let home = Rc::clone(&self.home);
-        let claim = home.store.claim_receipt(group).ok_or(LogError::Full { what: "receipt of snapshots", used: 1, bound: 1 })?;
+        let claim = home.store.claim_receipt(group).ok_or(LogError::Full { what: "slot for incoming snapshots", used: 1, bound: 1 })?;
         let installs = {
             let groups = home.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-            let replica = g.replica.as_ref().ok_or_else(|| LogError::Replica { group, what: "a snapshot: the group is alone".into() })?;
+            let replica = g.replica.as_ref().ok_or_else(|| LogError::Replica { group, what: "cannot receive a snapshot: the group is unreplicated".into() })?;
             replica.installs + 1
         };
         home.refuse_if_short(manifest.bytes(), home.config().disk_reserve_bytes).await?;
@@ -69,7 +69,7 @@ impl<R: Rt> Receiving<R> {
     /// Writes the next bytes: whole 4096-byte blocks, at most the rest of the current file.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let (Some((_, position, left)), Some(file)) = (self.wanted(), self.manifest.files.get(self.file)) else {
-            return Err(self.wrong("more bytes than it has".into()));
+            return Err(self.wrong("more data than the manifest lists".into()));
         };
         let len = bytes.len() as u64;
         if bytes.is_empty() || !bytes.len().is_multiple_of(BLOCK_BYTES) || len > left {
@@ -96,7 +96,7 @@ impl<R: Rt> Receiving<R> {
     /// Makes the files durable and verifies all blocks, without decompressing them.
     pub async fn finish(self) -> Result<Received<R>> {
         if self.wanted().is_some() {
-            return Err(self.wrong("not all of it is here".into()));
+            return Err(self.wrong("the transfer is incomplete".into()));
         }
         let rt = &self.home.rt;
         for dir in [Some(self.dir.as_path()), self.dir.parent()].into_iter().flatten() {
@@ -130,7 +130,7 @@ impl<R: Rt> Receiving<R> {
     }
 
     fn wrong(&self, what: String) -> LogError {
-        LogError::Corrupt { file: self.dir.clone(), position: self.position, len: 0, what: format!("a snapshot on its way: {what}") }
+        LogError::Corrupt { file: self.dir.clone(), position: self.position, len: 0, what: format!("snapshot transfer failed: {what}") }
     }
 }
 

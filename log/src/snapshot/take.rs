@@ -79,8 +79,8 @@ impl<R: Rt> Log<R> {
     fn as_committed(&self, group: GroupId) -> Result<Option<Manifest>> {
         let groups = self.home.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let refuse = |what: &str| LogError::Replica { group, what: format!("a snapshot: {what}") };
-        let replica = g.replica.as_ref().ok_or_else(|| refuse("the group is alone"))?;
+        let refuse = |what: &str| LogError::Replica { group, what: format!("cannot take a snapshot: {what}") };
+        let replica = g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated"))?;
         let (index, mut terms) = (replica.committed, replica.terms.clone());
         if index.0 == 0 {
             return Ok(None);
@@ -89,7 +89,7 @@ impl<R: Rt> Log<R> {
         let (mut producers, mut end, mut max_timestamp) = (g.producers.clone(), g.end_offset, g.max_timestamp);
         if index < g.last_index {
             // Roll back the effects of uncommitted entries.
-            let gone = replica.truncation(index).ok_or_else(|| refuse("what is not committed is not remembered"))?;
+            let gone = replica.truncation(index).ok_or_else(|| refuse("uncommitted entries have no undo records"))?;
             (end, max_timestamp) = (gone.end_offset, gone.max_timestamp);
             for (id, before) in gone.producers {
                 producers.restore(id, before);

@@ -33,7 +33,7 @@ fn released_entries_stay_readable_until_they_are_evicted() {
     assert_eq!(tail.first_offset(), Some(Offset(0)));
     assert_eq!(tail.evict(Index(2)), Moved { cached_out: 2 * COST, ..Moved::default() });
     assert_eq!(tail.first_offset(), Some(Offset(4)));
-    assert_eq!(tail.evict(Index(6)), Moved { cached_out: COST, ..Moved::default() }, "only what is settled leaves");
+    assert_eq!(tail.evict(Index(6)), Moved { cached_out: COST, ..Moved::default() }, "only flushed entries are evicted");
     tail.check();
 }
 

@@ -36,12 +36,12 @@ fn guarded_file_waits_without_blocking_others() {
         assert!(!Rc::ptr_eq(&reads, &later));
         assert_eq!((next(), next(), trash.len()), (Some("/trash/1".into()), None, 1));
         drop(reads);
-        assert_eq!(next(), None, "somebody else uses it as yet");
+        assert_eq!(next(), None, "another guard is still held");
         drop(reads_too);
         assert_eq!((next(), trash.len()), (Some("/trash/0".into()), 0));
         assert!(Rc::ptr_eq(&later, &trash.user(one)), "and the new one is known");
         drop(later);
-        assert!(trash.users.by_path.borrow().is_empty(), "nothing is kept of those that have gone");
+        assert!(trash.users.by_path.borrow().is_empty(), "dropped guards are unregistered");
     });
 }
 
@@ -53,9 +53,9 @@ fn startup_queues_existing_files_and_does_not_reuse_their_names() {
         }
         make(&rt, Path::new("/files/one"), 4096).await;
         let trash = Trash::open(&rt, "/trash".into(), 4096).await.expect("open");
-        assert_eq!(trash.len(), 2, "what is not ours stays");
+        assert_eq!(trash.len(), 2, "unknown files are ignored");
         let taken = trash.take(Path::new("/files/one")).await.expect("take");
-        assert_eq!(trash.len(), 2, "it might come back");
+        assert_eq!(trash.len(), 2, "not queued before the rename is durable");
         trash.forget(taken);
         assert_eq!(trash.len(), 3);
         assert_eq!(rt.list(Path::new("/trash")).await.expect("list"), ["0", "7", "8", "notes"]);
@@ -88,7 +88,7 @@ fn file_with_two_names_after_a_crash_stays_whole() {
             }
             let trash = Trash::new(&rt, "/trash".into(), 4096);
             trash.take_all(dir, ["one.tmp".into()]).await.expect("take");
-            let taken = trash.next().expect("it is to go");
+            let taken = trash.next().expect("the file is queued");
             assert!(trash.removed_extra_name(&taken.path).await.expect("removed"));
             let file = rt.open(&dir.join("one"), Open::Read).await.expect("open");
             assert_eq!((file.len().await.expect("a length"), rt.list(Path::new("/trash")).await.expect("list").len()), (8192, 0));

@@ -198,7 +198,7 @@ impl Runner {
                 }
             }
         }
-        Err(format!("the log cannot be opened, not even with the {STARTS_MAX}th try"))
+        Err(format!("the log failed to open in {STARTS_MAX} attempts"))
     }
 
     fn recovered(&self, recovered: &Recovered) {
@@ -206,7 +206,7 @@ impl Runner {
             self.saw("torn_tail_cut");
         }
         if recovered.gave_up_file {
-            self.saw("file_given_up");
+            self.saw("file_discarded");
         }
         if recovered.files > 1 {
             self.saw("recovered_over_files");
@@ -271,7 +271,7 @@ impl Runner {
         let resumed = || !has_groups || log.stats().entries_synced > before;
         match self.sim.run_until(|| !node.is_up() || broken() || resumed(), Duration::from_secs(60)) {
             Ok(()) => Ok(()),
-            Err(stopped) => Err(format!("space is back, appends are not: {stopped}; {:?}", log.stats())),
+            Err(stopped) => Err(format!("appends did not resume after space was freed: {stopped}; {:?}", log.stats())),
         }
     }
 
@@ -312,10 +312,10 @@ impl Runner {
             ("files_made", stats.files_made),
             ("files_extra", stats.files_extra),
             ("files_recycled", stats.files_recycled),
-            ("settles", stats.settles),
+            ("flushes", stats.settles),
             ("compactions", stats.compactions),
             ("seals_for_compaction", stats.seals_for_compaction),
-            ("compactions_overtaken", stats.compactions_overtaken),
+            ("compactions_interrupted", stats.compactions_overtaken),
             ("marks", stats.marks),
             ("syncs", stats.syncs),
             ("reads_tail", stats.reads_tail),
@@ -364,8 +364,8 @@ impl Runner {
             }
             Err(stopped) => Err(format!("{stopped}; halted {:?}", self.sim.halted(NODE))),
             Ok(Err(LogError::Corrupt { file, position: at, len, what })) if file == path => {
-                self.saw(if in_last { "damage_refused_in_last_flush" } else { "damage_refused" });
-                if what.contains("flush") && len > 0 && (position < at || position >= at + len) && at + len != at {
+                self.saw(if in_last { "damage_refused_in_last_commit" } else { "damage_refused" });
+                if what.contains("commit") && len > 0 && (position < at || position >= at + len) && at + len != at {
                     Err(format!("damage at byte {position} reported at {at}+{len}: {what}"))
                 } else {
                     Ok(())

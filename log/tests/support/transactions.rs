@@ -44,8 +44,8 @@ pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry]) {
     }
     for id in IDS {
         let known = log.producer(group, id);
-        assert_eq!(known.and_then(|known| known.open), open.get(&id).copied(), "what producer {id} has open");
-        assert_eq!(known.map_or(0, |known| known.ended), ended.get(&id).copied().unwrap_or(0), "what producer {id} has ended");
+        assert_eq!(known.and_then(|known| known.open), open.get(&id).copied(), "open transaction of producer {id}");
+        assert_eq!(known.map_or(0, |known| known.ended), ended.get(&id).copied().unwrap_or(0), "last ended transaction of producer {id}");
     }
     let state = log.state(group).expect("it is there");
     aborted.retain(|aborted| aborted.marker >= state.start_offset);

@@ -88,7 +88,7 @@ pub(crate) async fn contents<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id
         match log.read(id, from, limits).await {
             Ok(out) => {
                 if out.next <= from {
-                    return Err(format!("group {id}: reading from {from} of {until} goes nowhere"));
+                    return Err(format!("group {id}: reading from {from} of {until} makes no progress"));
                 }
                 check_piece(log, model, id, from, &out.batches)?;
                 from = out.next;
@@ -177,7 +177,7 @@ fn whole(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[
     let mut last = None;
     for record in &theirs {
         if last >= Some(record.offset) {
-            return Err(format!("group {id}: offset {} comes twice or late", record.offset));
+            return Err(format!("group {id}: offset {} is duplicated or out of order", record.offset));
         }
         last = Some(record.offset);
         if by_offset.get(&record.offset) != Some(&record) {

@@ -20,7 +20,7 @@ fn changes_round_trip_with_nodes_of_new_replicas() {
 
 #[test]
 fn empty_change_leaves_joint_configuration() {
-    let (read, nodes) = decode(&entry(EntryType::EntryConfChangeV2, Vec::new())).expect("nothing at all");
+    let (read, nodes) = decode(&entry(EntryType::EntryConfChangeV2, Vec::new())).expect("an empty change is valid");
     assert!(read.leave_joint() && nodes.is_empty());
 }
 

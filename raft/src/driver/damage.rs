@@ -76,8 +76,8 @@ impl<R: Rt> Driver<R> {
                     this.0.log.note_damage(group, &error);
                     this.retire(group, error.to_string());
                 }
-                Err(error) => tracing::warn!(group = group.0, %error, "a group cannot be looked at for damage"),
-                Ok(()) => tracing::info!(group = group.0, "a group that was in doubt is whole"),
+                Err(error) => tracing::warn!(group = group.0, %error, "corruption check of group failed to run"),
+                Ok(()) => tracing::info!(group = group.0, "corruption check of group passed"),
             }
         });
     }

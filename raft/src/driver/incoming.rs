@@ -137,16 +137,16 @@ fn impossible<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> 
     let (last, committed) = (raft.raft_log.last_index(), raft.raft_log.committed);
     match message.get_msg_type() {
         MessageType::MsgHeartbeat if message.commit > last => {
-            Some(format!("its leader knows that it had entry {}, and it ends with {last}", message.commit))
+            Some(format!("entries lost: the replica acknowledged entry {} to the leader, but its log ends at {last}", message.commit))
         }
         MessageType::MsgSnapshot => {
             let of = message.get_snapshot().get_metadata();
             let differs = of.index == committed && !raft.raft_log.match_term(of.index, of.term);
-            differs.then(|| format!("entry {committed} is committed here and is another in a snapshot of its leader"))
+            differs.then(|| format!("log diverged: committed entry {committed} differs from the leader's snapshot"))
         }
         MessageType::MsgAppend if raft.state != StateRole::Leader => {
             let differs = |e: &&Entry| e.index <= committed && raft.raft_log.term(e.index).is_ok_and(|term| term != 0 && term != e.term);
-            message.entries.iter().find(differs).map(|e| format!("entry {} is committed here and is another at its leader", e.index))
+            message.entries.iter().find(differs).map(|e| format!("log diverged: committed entry {} differs from the leader's", e.index))
         }
         _ => None,
     }

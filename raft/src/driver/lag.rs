@@ -89,7 +89,7 @@ impl<R: Rt> Driver<R> {
                 // Raft retries the read as long as the follower lags.
                 Err(error) => {
                     let term = replica.term().0;
-                    tracing::warn!(group = group.0, term, entry = low.0, %error, "what a follower lacks cannot be read");
+                    tracing::warn!(group = group.0, term, entry = low.0, %error, "failed to read entries for a lagging follower");
                 }
             }
             replica.raw.store().forget(low);

@@ -123,16 +123,16 @@ mod tests {
         lease.renew(Term(3), 1_000, 300);
         assert!(lease.holds(Term(3), 1_299) && !lease.holds(Term(3), 1_300) && !lease.holds(Term(4), 1_100));
         lease.renew(Term(3), 900, 300);
-        assert!(lease.holds(Term(3), 1_299), "an older answer takes nothing away");
+        assert!(lease.holds(Term(3), 1_299), "an older response does not shorten the lease");
         lease.begin_anew(1_100);
         assert!(!lease.holds(Term(3), 1_100));
         lease.renew(Term(3), 1_099, 300);
-        assert!(!lease.holds(Term(3), 1_100), "it was asked of others than are members now");
+        assert!(!lease.holds(Term(3), 1_100), "the read predates the membership change");
         lease.renew(Term(3), 1_100, 300);
         assert!(lease.holds(Term(3), 1_200));
         lease.end(Term(3));
         lease.renew(Term(3), 1_200, 300);
-        assert!(!lease.holds(Term(3), 1_250), "somebody may have been told to lead");
+        assert!(!lease.holds(Term(3), 1_250), "leadership may have been transferred");
         lease.renew(Term(5), 1_200, 300);
         assert!(lease.holds(Term(5), 1_250));
     }

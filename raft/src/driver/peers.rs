@@ -108,7 +108,7 @@ impl<R: Rt> Driver<R> {
     pub(super) fn hear_of(&self, node: NodeId, life: u64) {
         let before = self.0.peers.borrow_mut().hear(node, life);
         if before.as_ref().is_none_or(|before| before.silent) {
-            tracing::info!(node = node.0, again = before.is_some(), "a node is heard from");
+            tracing::info!(node = node.0, again = before.is_some(), "peer node is alive");
         }
         if before.is_some_and(|before| before.life != life) {
             self.wake_followers_of(node);
@@ -119,7 +119,7 @@ impl<R: Rt> Driver<R> {
     pub(super) fn miss_peers(&self) {
         let silent = self.0.peers.borrow_mut().tick();
         for node in silent {
-            tracing::warn!(node = node.0, "a node is silent");
+            tracing::warn!(node = node.0, "peer node is not responding");
             self.wake_followers_of(node);
         }
     }
@@ -131,7 +131,7 @@ impl<R: Rt> Driver<R> {
         if !self.0.peers.borrow_mut().end(node) {
             return;
         }
-        tracing::warn!(node = node.0, "a node has ended");
+        tracing::warn!(node = node.0, "peer node is down: connection refused");
         self.wake_followers_of(node);
         if self.keeps_leases() {
             // With leases, followers must wait out the election timeout even if the leader seems dead.
@@ -175,6 +175,6 @@ mod tests {
         assert_eq!(missed, [0, 0, 1, 0, 0]);
         assert_eq!(hear(&mut peers, 8), Some((8, true)));
         assert!(peers.end(NodeId(1)) && !peers.end(NodeId(1)) && !peers.end(NodeId(2)));
-        assert_eq!(peers.tick().len(), 0, "it is known to have ended");
+        assert_eq!(peers.tick().len(), 0, "already marked down");
     }
 }

@@ -15,7 +15,7 @@ pub enum ReadError {
     #[error("group {0} is not served here")]
     Unknown(GroupId),
     /// There is no leader, the leader changed, or it could not confirm its leadership. Retryable.
-    #[error("no leader has answered for the moment")]
+    #[error("no leader is available to confirm the read")]
     Again,
 }
 

@@ -15,7 +15,7 @@ impl<R: Rt> Driver<R> {
     pub(super) fn drive(&self, replica: &mut Replica<R>) -> Result<(), LogError> {
         while replica.raw.has_ready() {
             let mut ready = replica.raw.ready();
-            assert!(ready.snapshot().is_empty(), "Raft was told of a snapshot that is not in the log yet");
+            assert!(ready.snapshot().is_empty(), "a snapshot reached Raft before the log installed it");
             let before = replica.last_put;
             let (entries, committed, number) = (ready.take_entries(), ready.take_committed_entries(), ready.number());
             let reads = ready.take_read_states();
@@ -45,7 +45,7 @@ impl<R: Rt> Driver<R> {
             let node = leader.and_then(|leader| replica.node_of(leader));
             self.count(|c| c.elections += u64::from(leader.is_some()));
             let (group, term) = (replica.group.0, replica.term().0);
-            tracing::debug!(group, term, replica = leader, node = node.map(|node| node.0), leads = replica.is_leader(), "a group's leader");
+            tracing::debug!(group, term, replica = leader, node = node.map(|node| node.0), leads = replica.is_leader(), "group leader changed");
             self.tell_leader(replica.group, node.map(|node| (node, replica.term())));
         }
         Ok(())
@@ -103,7 +103,7 @@ impl<R: Rt> Driver<R> {
     /// Applies a committed membership change.
     fn change_members(&self, replica: &mut Replica<R>, entry: &Entry) -> Result<(), LogError> {
         let group = replica.group;
-        let wrong = |what: String| LogError::Replica { group, what: format!("entry {} changes members: {what}", entry.index) };
+        let wrong = |what: String| LogError::Replica { group, what: format!("invalid membership change in entry {}: {what}", entry.index) };
         let (change, nodes) = crate::change::decode(entry).map_err(wrong)?;
         let conf = replica.ask(|raw| raw.apply_conf_change(&change)).map_err(|e| wrong(e.to_string()))?;
         replica.lease.begin_anew(self.0.rt.mono());
@@ -128,7 +128,7 @@ impl<R: Rt> Driver<R> {
             voters = ?conf.voters,
             learners = ?conf.learners,
             nodes = ?nodes.values().map(|node| node.0).collect::<Vec<_>>(),
-            "a group's members changed"
+            "group membership changed"
         );
         Ok(())
     }
@@ -156,20 +156,20 @@ impl<R: Rt> Driver<R> {
             return;
         }
         if !error.is_retryable() {
-            tracing::error!(group = group.0, term, %error, "a replica's log refuses what Raft wants");
+            tracing::error!(group = group.0, term, %error, "replica log rejected a Raft write");
             self.0.broken.borrow_mut().insert(group, error.to_string());
             return;
         }
-        tracing::warn!(group = group.0, term, %error, "a replica begins anew");
+        tracing::warn!(group = group.0, term, %error, "restarting replica");
         self.count(|c| c.begun_anew += 1);
         let (this, lsn) = (self.clone(), replica.last_put);
-        self.0.rt.spawn("raft begins anew", Share::Serve, async move {
+        self.0.rt.spawn("raft replica restart", Share::Serve, async move {
             this.0.log.wait_room().await;
             if this.0.log.synced(lsn).await.is_ok()
                 && !this.is_stopping()
                 && let Err(error) = this.open(group)
             {
-                tracing::error!(group = group.0, term, %error, "a replica cannot begin anew");
+                tracing::error!(group = group.0, term, %error, "replica restart failed");
                 this.0.broken.borrow_mut().insert(group, error.to_string());
             }
         });

@@ -56,11 +56,11 @@ impl Incoming {
 /// Reason an incoming snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
-    #[error("its sender says nothing any more, or has it no more")]
+    #[error("the sender stopped responding or no longer has the snapshot")]
     Gone,
-    #[error("it is not what was offered: {0}")]
+    #[error("the snapshot does not match the offer: {0}")]
     Senseless(String),
-    #[error("the replica takes no part for the moment")]
+    #[error("the replica is temporarily unavailable")]
     Away,
     #[error(transparent)]
     Log(#[from] LogError),
@@ -118,7 +118,7 @@ impl<R: Rt> Driver<R> {
             this.0.snapshots.borrow_mut().incoming.remove(&group);
             if let Err(error) = &outcome {
                 let (Index(entry), Term(term)) = incoming.index();
-                tracing::info!(group = group.0, term, entry, node = incoming.node.0, %error, "nothing comes of a snapshot");
+                tracing::info!(group = group.0, term, entry, node = incoming.node.0, %error, "snapshot transfer failed");
                 this.count(|c| c.snapshots_failed += 1);
             }
             let damaged = matches!(&outcome, Err(Failed::Log(error)) if error.is_damage());
@@ -194,7 +194,7 @@ impl<R: Rt> Driver<R> {
         loop {
             let piece = self.piece(group, incoming, 0, bytes.len() as u64, PIECE_BYTES_MAX).await?;
             if piece.len > MANIFEST_BYTES_MAX as u64 || piece.data.is_empty() {
-                return Err(Failed::Senseless(format!("a manifest of {} bytes, {} of them now", piece.len, piece.data.len())));
+                return Err(Failed::Senseless(format!("manifest of {} bytes with a chunk of {} bytes", piece.len, piece.data.len())));
             }
             bytes.extend_from_slice(&piece.data);
             if bytes.len() as u64 >= piece.len {
@@ -225,7 +225,7 @@ impl<R: Rt> Driver<R> {
                 let Some(piece) = piece else { return Err(Failed::Gone) };
                 let len = piece.data.len();
                 let fits = (1..=bytes).contains(&len) && (file == 0 || len.is_multiple_of(BLOCK_BYTES));
-                return if fits { Ok(piece) } else { Err(Failed::Senseless(format!("{len} bytes for {bytes}"))) };
+                return if fits { Ok(piece) } else { Err(Failed::Senseless(format!("received {len} bytes, requested {bytes}"))) };
             }
         }
     }
@@ -275,7 +275,7 @@ impl<R: Rt> Driver<R> {
             Err(refused) => match *refused {
                 (error, received) if error.is_retryable() => {
                     let (Index(entry), Term(term)) = incoming.index();
-                    tracing::debug!(group = group.0, term, entry, node = incoming.node.0, %error, "a snapshot waits");
+                    tracing::debug!(group = group.0, term, entry, node = incoming.node.0, %error, "snapshot installation deferred");
                     Placed::Later(received)
                 }
                 (error, received) => Placed::Refused(error, received),
@@ -290,12 +290,12 @@ impl<R: Rt> Driver<R> {
         }
         let (Index(entry), Term(term)) = incoming.index();
         if let Err(error) = self.open(group) {
-            tracing::error!(group = group.0, term, entry, node = incoming.node.0, %error, "a replica cannot begin with a snapshot");
+            tracing::error!(group = group.0, term, entry, node = incoming.node.0, %error, "failed to restart replica from snapshot");
             self.0.broken.borrow_mut().insert(group, error.to_string());
             return Err(Failed::Senseless(error.to_string()));
         }
         self.count(|c| c.snapshots_installed += 1);
-        tracing::info!(group = group.0, term, entry, node = incoming.node.0, "a snapshot is installed");
+        tracing::info!(group = group.0, term, entry, node = incoming.node.0, "snapshot installed");
         if let Some(callback) = &*self.0.on_installed.borrow() {
             callback(group, incoming.index().0);
         }

@@ -101,7 +101,7 @@ impl<R: Rt> Driver<R> {
                 Ok(None) => {}
                 Err(LogError::Stopped { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(group = group.0, %error, "a snapshot for a follower cannot be taken");
+                    tracing::warn!(group = group.0, %error, "failed to take a snapshot for a follower");
                     this.doubt(group, &error);
                 }
             }
@@ -113,7 +113,7 @@ impl<R: Rt> Driver<R> {
         let members = match Membership::decode(&m.members.bytes) {
             Ok(members) => members,
             Err(error) => {
-                return tracing::error!(group = group.0, term = m.term.0, entry = m.index.0, %error, "the members of a snapshot cannot be read");
+                return tracing::error!(group = group.0, term = m.term.0, entry = m.index.0, %error, "failed to decode snapshot membership");
             }
         };
         let number = self.0.rt.rand();
@@ -137,7 +137,7 @@ impl<R: Rt> Driver<R> {
                 entry,
                 node = node.0,
                 replica = message.to,
-                "a snapshot is offered"
+                "snapshot offered"
             );
         }
     }
@@ -196,7 +196,7 @@ impl<R: Rt> Driver<R> {
                     this.say(node, group, Said::Piece(piece));
                 }
                 Err(error) => {
-                    tracing::error!(group = group.0, node = node.0, replica = from, %error, "a snapshot cannot be read");
+                    tracing::error!(group = group.0, node = node.0, replica = from, %error, "failed to read snapshot");
                     this.doubt(group, &error);
                     this.say(node, group, Said::End(SnapshotEnd { from: to, to: from, number, done: false, damaged: false }));
                 }

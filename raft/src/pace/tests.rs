@@ -18,9 +18,9 @@ fn rate_backs_off_under_high_latency_and_recovers() {
     let mut pace = Pace::default();
     assert_eq!(pace.of(RATE), RATE / 8, "it begins low");
     assert_eq!(ticks(&mut pace, 100, 2 * MS), RATE);
-    assert_eq!(ticks(&mut pace, 20, 4 * MS), RATE, "a little more is nothing");
+    assert_eq!(ticks(&mut pace, 20, 4 * MS), RATE, "a small increase is ignored");
     assert_eq!(ticks(&mut pace, 2, 20 * MS), RATE / 4);
-    assert_eq!(ticks(&mut pace, 50, 20 * MS), FLOOR, "never to nothing");
+    assert_eq!(ticks(&mut pace, 50, 20 * MS), FLOOR, "never below the floor");
     assert_eq!(ticks(&mut pace, 64, 2 * MS), RATE);
 }
 
@@ -54,7 +54,7 @@ fn rate_resets_after_pause() {
     let mut pace = Pace::default();
     assert_eq!(ticks(&mut pace, 100, MS), RATE);
     (0..PAUSE_TICKS).for_each(|_| pace.tick());
-    assert_eq!(pace.of(RATE), RATE, "a short one is none");
+    assert_eq!(pace.of(RATE), RATE, "a short pause does not reset the rate");
     (0..=PAUSE_TICKS).for_each(|_| pace.tick());
     assert_eq!(pace.of(RATE), RATE / 8);
 }
@@ -71,9 +71,9 @@ fn limiter_enforces_rate() {
     let mut turns = Turns::default();
     let waits: Vec<Nanos> = (0..3).map(|_| turns.wait(5 * MS, 1 << 20, 1 << 30)).collect();
     assert_eq!(waits, [0, 976_563, 1_953_125]);
-    assert_eq!(turns.wait(500 * MS, 1, 1 << 30), 0, "what was not used is gone");
+    assert_eq!(turns.wait(500 * MS, 1, 1 << 30), 0, "unused budget does not accumulate");
     turns.take(1 << 20);
     assert_eq!(turns.left(500 * MS, 1 << 20), 1_000_000_954, "and the byte before");
     assert_eq!(turns.left(1_000 * MS, 1 << 20), 500_000_954);
-    assert_eq!(turns.left(1_000 * MS, 1 << 30), 488_283, "the rest leaves at the rate of its time");
+    assert_eq!(turns.left(1_000 * MS, 1 << 30), 488_283, "the remainder uses the new rate");
 }

@@ -22,7 +22,7 @@ fn frame_takes_messages_in_order_up_to_size_limit() {
     for (group, bytes) in [(1, 10), (2, CUT_BYTES), (3, 10)] {
         queue.push(some(group, bytes));
     }
-    assert_eq!(take(&queue), Some(vec![1, 2]), "the one that reaches the cut is the last");
+    assert_eq!(take(&queue), Some(vec![1, 2]), "the message that reaches the limit is the last");
     assert_eq!(take(&queue), Some(vec![3]));
 }
 
@@ -40,9 +40,9 @@ fn full_queue_drops_messages_but_one_always_fits() {
     queue.clear();
     assert_eq!(queue.waiting(), (0, 0));
     queue.wake();
-    assert_eq!(take(&queue), None, "somebody wanted it to look");
+    assert_eq!(take(&queue), None, "woken without messages");
     queue.push(some(5, 10));
-    assert_eq!(take(&queue), Some(vec![5]), "nothing counts that is gone");
+    assert_eq!(take(&queue), Some(vec![5]), "cleared messages do not count towards the limit");
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl Greeting {
     pub fn decode(bytes: &[u8]) -> Result<(Self, Versions), WireError> {
         let mut r = Reader::new(bytes);
         if r.take(4)? != MAGIC {
-            return Err(WireError::Stranger("it does not begin as a node of Millpond".into()));
+            return Err(WireError::Stranger("the handshake is not from a Millpond node".into()));
         }
         let (oldest, newest) = (r.u32()?, r.u32()?);
         let this = Self { cluster: r.u64()?, from: NodeId(r.u64()?), to: NodeId(r.u64()?), home: r.u32()?, age: r.u64()?, start: r.u64()? };
@@ -126,7 +126,7 @@ impl Welcome {
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(bytes);
         if r.take(4)? != WELCOME_MAGIC {
-            return Err(WireError::Stranger("it does not answer as a node of Millpond".into()));
+            return Err(WireError::Stranger("the handshake response is not from a Millpond node".into()));
         }
         let (version, oldest, newest) = (r.u32()?, r.u32()?, r.u32()?);
         check(bytes, r)?;
@@ -137,7 +137,7 @@ impl Welcome {
     pub fn agreed(&self, ours: Versions) -> Result<u32, WireError> {
         match self.version {
             Some(version) if (ours.oldest..=ours.newest).contains(&version) => Ok(version),
-            Some(version) => Err(WireError::Shape(format!("it wants to speak version {version}, this node was heard to speak {ours}"))),
+            Some(version) => Err(WireError::Shape(format!("the peer selected version {version}, but this node supports {ours}"))),
             None => Err(nothing_in_common(self.versions, ours)),
         }
     }
@@ -145,8 +145,8 @@ impl Welcome {
 
 /// Returns the error for two nodes without a common protocol version.
 pub(crate) fn nothing_in_common(theirs: Versions, ours: Versions) -> WireError {
-    let older = if theirs.newest < ours.oldest { "it" } else { "this node" };
-    WireError::Stranger(format!("it speaks {theirs}, this node {ours}: upgrade {older} first, release by release"))
+    let older = if theirs.newest < ours.oldest { "the peer" } else { "this node" };
+    WireError::Stranger(format!("the peer supports protocol {theirs}, this node {ours}: upgrade {older} first, one release at a time"))
 }
 
 fn sealed(mut out: BytesMut) -> Bytes {

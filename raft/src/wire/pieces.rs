@@ -4,9 +4,9 @@
 //!
 //! ```text
 //!   type         term  log term  index  commit    commit term     reject hint  reject         entries
-//!   32 ask       0     number    file   position  bytes, 0 none   0            0              0
-//!   33 piece     0     number    file   position  file's length   0            0              length of the data, which follow
-//!   34 end       0     number    0, or 1 if it is damaged              0     0    1 if it failed 0
+//!   32 request   0     number    file   position  bytes, 0 none   0            0              0
+//!   33 chunk     0     number    file   position  file's length   0            0              length of the data, which follow
+//!   34 end       0     number    0, or 1 if it is corrupt              0     0    1 if it failed 0
 //! ```
 //!
 //! `number` identifies the snapshot. File 0 is its manifest, and files from 1 on are its segments.
@@ -97,7 +97,7 @@ impl Head {
         out.put_u8(u8::from(self.reject));
         out.put_u16_le(self.context);
         out.put_u32_le(self.count);
-        debug_assert_eq!(out.len() - at, MESSAGE_BYTES, "a message begins with so much");
+        debug_assert_eq!(out.len() - at, MESSAGE_BYTES, "the message header has a fixed size");
     }
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
@@ -139,12 +139,12 @@ pub(super) fn said(head: &Head, r: &mut Reader<'_>, frame: &Bytes) -> Result<Opt
     if !matches!(kind, ASK | PIECE | END) {
         return Ok(None);
     }
-    let wrong = |what: String| Err(WireError::Shape(format!("of snapshot {number:x}: {what}")));
+    let wrong = |what: String| Err(WireError::Shape(format!("snapshot {number:x}: {what}")));
     if context != 0 || (kind != PIECE && count != 0) {
         return wrong(format!("a context of {context} bytes and {count} entries"));
     }
     Ok(Some(match kind {
-        ASK if len > PIECE_BYTES_MAX as u64 => return wrong(format!("{len} bytes are asked for at once")),
+        ASK if len > PIECE_BYTES_MAX as u64 => return wrong(format!("requested chunk of {len} bytes is too large")),
         ASK => Said::Ask(SnapshotAsk { from, to, number, file, position, bytes: len as u32 }),
         END => Said::End(SnapshotEnd { from, to, number, done: !reject, damaged: file != 0 }),
         _ => {

@@ -21,12 +21,12 @@ fn some(group: u64, index: u64, payloads: &[usize], context: &[u8]) -> Envelope 
 }
 
 fn of(envelope: &Envelope) -> &Message {
-    let Said::Raft(message) = &envelope.said else { panic!("what Raft says was expected: {envelope:?}") };
+    let Said::Raft(message) = &envelope.said else { panic!("expected a Raft message: {envelope:?}") };
     message
 }
 
 fn change(envelope: &mut Envelope) -> &mut Message {
-    let Said::Raft(message) = &mut envelope.said else { panic!("what Raft says was expected") };
+    let Said::Raft(message) = &mut envelope.said else { panic!("expected a Raft message") };
     message
 }
 
@@ -87,7 +87,7 @@ fn only_appends_and_read_index_messages_carry_entries() {
     };
     assert!(of(MessageType::MsgHeartbeat, &[]).is_ok() && of(MessageType::MsgHeartbeat, &[1]).is_err());
     assert!(of(MessageType::MsgReadIndex, &[8]).is_ok() && of(MessageType::MsgReadIndexResp, &[8]).is_ok());
-    assert!(of(MessageType::MsgReadIndex, &[]).is_err(), "Raft would look at the first");
+    assert!(of(MessageType::MsgReadIndex, &[]).is_err(), "Raft would access the first entry");
     assert!(of(MessageType::MsgReadIndex, &[8, 8]).is_err() && of(MessageType::MsgReadIndex, &[65]).is_err());
 }
 
@@ -123,8 +123,8 @@ fn snapshot_messages_round_trip() {
         end(false),
     ];
     let pieces = encode(LIFE, &all);
-    let Said::Piece(large) = &all[3].said else { unreachable!("it is one") };
-    assert!(pieces.iter().any(|piece| piece.as_ptr() == large.data.as_ptr()), "a large piece is not copied");
+    let Said::Piece(large) = &all[3].said else { unreachable!("the message is a chunk") };
+    assert!(pieces.iter().any(|piece| piece.as_ptr() == large.data.as_ptr()), "a large chunk is not copied");
     let frame = gather(&pieces);
     assert_eq!(frame.len(), HEAD_BYTES + all.iter().map(Envelope::frame_bytes).sum::<usize>());
     assert_eq!(decode(&frame), Ok(Frame { life: LIFE, envelopes: all }));
@@ -133,8 +133,8 @@ fn snapshot_messages_round_trip() {
 #[test]
 fn invalid_snapshot_messages_are_rejected() {
     let refused = |envelope: Envelope| decode(&gather(&encode(LIFE, &[envelope]))).is_err();
-    assert!(refused(offer(0, 8, 1)) && refused(offer(1, 0, 1)) && refused(offer(u64::MAX, 8, 1)), "of no entry");
-    assert!(refused(offer(1, 10, 1)), "of a term that is to come");
+    assert!(refused(offer(0, 8, 1)) && refused(offer(1, 0, 1)) && refused(offer(u64::MAX, 8, 1)), "invalid last entry");
+    assert!(refused(offer(1, 10, 1)), "future term");
     assert!(refused(ask(PIECE_BYTES_MAX as u32 + 1)) && !refused(ask(PIECE_BYTES_MAX as u32)));
     assert!(refused(piece(0, 99, 100)) && refused(piece(u64::MAX, u64::MAX, 1)), "past the end of its file");
     assert!(refused(piece(0, 1 << 30, PIECE_BYTES_MAX + 1)));

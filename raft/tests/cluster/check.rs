@@ -45,7 +45,7 @@ impl Cluster {
                 break;
             }
         }
-        panic!("the cluster takes no writes or is not equal a minute after everything was healed:\n{}", self.describe());
+        panic!("the cluster accepts no writes or has not converged a minute after healing:\n{}", self.describe());
     }
 
     /// Describes the state of all replicas, for failure messages.
@@ -53,7 +53,7 @@ impl Cluster {
         let homes = self.book.homes.borrow();
         let one = |node: NodeId, group: GroupId, (log, driver): &Home| {
             format!(
-                "node {node}, group {group}: {:?}, {:?}, members {:?}, matched {:?}, room {}, {:?}, {:?}, {:?}",
+                "node {node}, group {group}: {:?}, {:?}, members {:?}, matched {:?}, has capacity {}, {:?}, {:?}, {:?}",
                 driver.status(group),
                 driver.broken(group),
                 driver.members(group).map(|m| m.conf),
@@ -85,7 +85,7 @@ impl Cluster {
             self.run_for(Duration::from_millis(100));
             rests()
         }) {
-            panic!("groups do not come to rest: {:?}\n{}", self.stands(), self.describe());
+            panic!("groups do not quiesce: {:?}\n{}", self.stands(), self.describe());
         }
         // In larger clusters, removed replicas may still request votes.
         if self.nodes.len() == 3 {
@@ -96,7 +96,7 @@ impl Cluster {
                 self.run_for(Duration::from_secs(5));
                 said() == before
             });
-            assert!(is_silent && rests(), "groups that rest have something to say: {:?}", self.stands());
+            assert!(is_silent && rests(), "quiescent groups still send messages: {:?}", self.stands());
         }
     }
 
@@ -152,7 +152,7 @@ impl Cluster {
             assert!(all.windows(2).all(|pair| common(&pair[0]) == common(&pair[1])), "replicas of group {group} differ");
             for (start, batches) in &all {
                 let found: BTreeMap<u64, u64> = batches.iter().map(|b| (value_of(b), Header::parse(b).unwrap().base_offset)).collect();
-                assert_eq!(found.len(), batches.len(), "something is there twice");
+                assert_eq!(found.len(), batches.len(), "duplicate record");
                 for ((_, offset), value) in self.book.seen.borrow().iter().filter(|((g, at), _)| *g == group && at >= start) {
                     assert_eq!(found.get(value), Some(&offset.0), "value {value} was read at offset {offset} of group {group}");
                 }

@@ -82,14 +82,14 @@ impl Cluster {
         if let Some(why) = self.sim.halted(node) {
             let refused = self.book.refused.borrow_mut().remove(&node);
             if self.damaged.get() == Some(node) {
-                self.book.mark(if refused.is_some() { "starts refused over a damaged log" } else { "nodes that ended over a damaged log" });
+                self.book.mark(if refused.is_some() { "starts refused because of a corrupt log" } else { "nodes halted by a corrupt log" });
                 if refused.is_some() {
                     self.down(node);
                     self.held.set(Some(node));
                     return;
                 }
             } else if self.failing.borrow().contains(&node) && FAILED.iter().any(|error| why.contains(error)) {
-                self.book.mark("nodes that ended when their disk failed");
+                self.book.mark("nodes halted by a disk error");
             } else {
                 panic!("node {node} halted: {why}");
             }
@@ -178,18 +178,18 @@ impl Cluster {
         let (sim, mark) = (&self.sim, |mark| self.book.mark(mark));
         match fault {
             Fault::CutOneWay(from, to) => {
-                mark("cuts one way");
+                mark("one-way partitions");
                 sim.cut(*from, *to);
             }
             Fault::CutBoth(a, b) => {
-                mark("cuts both ways");
+                mark("two-way partitions");
                 self.cut([(*a, *b), (*b, *a)].into_iter());
             }
             Fault::Isolate { node, deaf, mute } => {
                 mark(match (deaf, mute) {
                     (true, true) => "nodes cut off from all others",
-                    (true, false) => "nodes that hear nobody",
-                    _ => "nodes that nobody hears",
+                    (true, false) => "nodes with all incoming links cut",
+                    _ => "nodes with all outgoing links cut",
                 });
                 let others = || self.nodes.iter().filter(|other| *other != node);
                 self.cut(others().filter(|_| *mute).map(|other| (*node, *other)));
@@ -208,7 +208,7 @@ impl Cluster {
     fn transfer(&self, group: GroupId, to: NodeId) {
         let leads = |node: &&NodeId| self.book.home(**node, group).is_some_and(|(_, driver)| driver.status(group).is_some_and(|s| s.leads));
         if let Some((_, driver)) = self.nodes.iter().find(leads).and_then(|node| self.book.home(*node, group)) {
-            self.book.mark("leaders asked to hand over");
+            self.book.mark("leadership transfers requested");
             driver.transfer(group, self.book.replica(group, to));
         }
     }

@@ -61,11 +61,11 @@ impl Cluster {
     /// Like [`Cluster::repair`], but keeps a disk whose corruption is undetectable.
     pub(crate) fn examine_and_repair(&self, tries: usize) {
         let Some(node) = self.damaged.get() else { return };
-        assert!(self.gather(node, tries), "the others are not whole without node {node}, whose disk is damaged:\n{}", self.describe());
+        assert!(self.gather(node, tries), "the other nodes did not catch up without node {node}, whose disk is corrupt:\n{}", self.describe());
         self.crash(node);
         if self.held.get() != Some(node) && matches!(self.examine(node, &Promises::new()), Exam::Whole) {
             self.damaged.set(None);
-            self.book.mark("damage that nobody ever met");
+            self.book.mark("corruption never encountered");
             self.up(node);
         } else {
             self.replace(node);
@@ -108,7 +108,7 @@ impl Cluster {
 
     /// Restarts a node with an empty disk and new replica ids.
     fn replace(&self, node: NodeId) {
-        self.book.mark("disks exchanged");
+        self.book.mark("disks replaced");
         self.crash(node);
         self.sim.node(node).disk().restore(&DiskImage::empty());
         *self.book.disks.borrow_mut().entry(node).or_default() += 1;
@@ -133,13 +133,13 @@ impl Cluster {
         if self.spoil(node, rot) {
             self.damaged.set(Some(node));
             match self.examine(node, &promises) {
-                Exam::Forgot(what) => panic!("node {node} starts on a damaged log, and has forgotten: {what}"),
+                Exam::Forgot(what) => panic!("node {node} started on a corrupt log and lost durable state: {what}"),
                 Exam::Refused => {
-                    self.book.mark("starts refused over a damaged log");
+                    self.book.mark("starts refused because of a corrupt log");
                     self.replace(node);
                 }
-                Exam::Unreadable => self.book.mark("damage that a read found"),
-                Exam::Whole => self.book.mark("damage that harmed nothing at the start"),
+                Exam::Unreadable => self.book.mark("corruption detected by a read"),
+                Exam::Whole => self.book.mark("corruption harmless at startup"),
             }
         }
         self.up(node);
@@ -239,7 +239,7 @@ impl Cluster {
         let committed = self.committed(group);
         for batch in batches {
             let offset = Header::parse(&batch).unwrap().base_offset;
-            assert!(committed.get(&offset) == Some(&batch), "a damaged disk gave other bytes at offset {offset} of group {group}");
+            assert!(committed.get(&offset) == Some(&batch), "a corrupt disk returned wrong bytes at offset {offset} of group {group}");
         }
         whole
     }
@@ -268,7 +268,7 @@ impl Cluster {
             return;
         }
         // Wait for the other nodes before replacing the disk: data they lack could be lost.
-        assert!(self.gather(node, 600), "the others are not whole without node {node}, whose writes went astray:\n{}", self.describe());
+        assert!(self.gather(node, 600), "the other nodes did not catch up without node {node}, which had a misdirected write:\n{}", self.describe());
         self.crash(node);
         self.book.mark(match self.examine(node, &Promises::new()) {
             Exam::Refused => "misdirected writes that a start found",

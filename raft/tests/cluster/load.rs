@@ -47,7 +47,7 @@ pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>)
         }
         // A record read from any replica must never change.
         let end = log.state(group).map_or(Offset(0), |state| state.high_watermark);
-        assert!(end >= before, "what can be read of group {group} ends at offset {end}, and ended at {before} before");
+        assert!(end >= before, "the high watermark of group {group} went back from {before} to {end}");
         before = end;
         let limits = ReadLimits { bytes_max: 64 << 10, end };
         for batch in log.read(group, Offset(end.0.saturating_sub(5)), limits).await.map_or(Vec::new(), |out| out.batches) {
@@ -59,7 +59,7 @@ pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>)
         if driver.read_index(group).await.is_ok() {
             let end = log.state(group).map(|state| state.high_watermark);
             assert!(acked.is_none_or(|acked| Some(acked) < end), "offset {acked:?} of group {group} was acknowledged, a read sees {end:?}");
-            book.mark("reads that asked the leader");
+            book.mark("linearizable reads");
         }
     }
 }
@@ -76,8 +76,8 @@ pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book:
         match driver.propose(group, batch, &header) {
             Ok(proposed) => match timeout(&rt, Duration::from_secs(5), proposed.committed()).await {
                 Ok(Ok(offset)) => book.ack(group, offset, value),
-                Ok(Err(Lost)) => book.mark("writes lost sight of"),
-                Err(_) => book.mark("writes given up"),
+                Ok(Err(Lost)) => book.mark("writes with unknown outcome"),
+                Err(_) => book.mark("writes timed out"),
             },
             Err(ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Unknown(_)) => {}
             Err(ProposeError::Log(error)) if error.is_retryable() => {}
@@ -97,7 +97,7 @@ pub(crate) async fn resend(rt: SimRt, driver: Driver<SimRt>, group: GroupId, boo
         let (batch, header) = batch(value, 100, Some(Producer { id: 5, epoch: 0, base_sequence: sequence }));
         let Ok(proposed) = driver.propose(group, batch, &header) else { continue };
         if proposed.duplicate {
-            book.mark("repeats found out");
+            book.mark("duplicate batches detected");
         }
         if let Ok(Ok(offset)) = timeout(&rt, Duration::from_millis(500), proposed.committed()).await
             && book.current(group).sequence == sequence

@@ -72,11 +72,11 @@ fn acknowledged_writes_are_on_every_replica_exactly_once() {
     if let Ok(path) = std::env::var("TABLE") {
         write_table(&path, &table);
     }
-    assert_eq!(marks::missing(&sum), Vec::<&str>::new(), "in {} seeds: the test has gone blind", sum.seeds);
+    assert_eq!(marks::missing(&sum), Vec::<&str>::new(), "coverage marks not reached in {} seeds", sum.seeds);
     let each = |mark: &str| sum.marks.get(mark).map_or(0, |(times, _)| *times) / sum.seeds;
     assert!(
         sum.seeds < 20 || (each("terms that committed something") > 4 && each("writes acknowledged") > 100),
-        "hardly anything happened"
+        "too few terms or writes per run"
     );
 }
 
@@ -117,7 +117,7 @@ fn explain(schedule: &Schedule, failure: &Failure) {
     println!("make cluster-sim SEED={} STEPS={steps}", least.seed);
 }
 
-#[expect(clippy::disallowed_methods, reason = "a file of documentation, not one of a node")]
+#[expect(clippy::disallowed_methods, reason = "writes a documentation file, not node data")]
 fn write_table(path: &str, table: &str) {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     std::fs::write(path, marks::into_text(&text, table)).unwrap();

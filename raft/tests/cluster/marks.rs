@@ -7,54 +7,54 @@ use std::{collections::BTreeMap, fmt::Write as _};
 pub(crate) const MARKS: &[(&str, u64)] = &[
     ("bits changed in journals", 100),
     ("bits changed in segments", 100),
-    ("changes of members", 20),
-    ("changes of names that a power cut took back", 20),
+    ("membership changes", 20),
+    ("directory changes lost in a power cut", 20),
     ("connections reset", 20),
-    ("cores that stood still", 1),
-    ("cuts both ways", 40),
-    ("cuts one way", 20),
-    ("damage that a read found", 100),
-    ("damage that harmed nothing at the start", 100),
-    ("damage that nobody ever met", 100),
-    ("disks exchanged", 20),
+    ("core pauses", 1),
+    ("two-way partitions", 40),
+    ("one-way partitions", 20),
+    ("corruption detected by a read", 100),
+    ("corruption harmless at startup", 100),
+    ("corruption never encountered", 100),
+    ("disks replaced", 20),
     ("elections seen", 1),
     ("empty disks refused", 100),
-    ("entries refused for want of room", 200),
-    ("file systems that took no changes any more", 1000),
-    ("followers that lacked what was gone", 20),
-    ("half-open connections found out", 1),
+    ("entries rejected for lack of capacity", 200),
+    ("file systems turned read-only", 1000),
+    ("followers that needed deleted entries", 20),
+    ("half-open connections detected", 1),
     ("jumps of the wall clock", 1),
     ("kills", 40),
     ("kills at any await", 40),
-    ("leaders asked to hand over", 40),
-    ("lengths of files that a power cut took back", 200),
+    ("leadership transfers requested", 40),
+    ("file lengths lost in a power cut", 200),
     ("links stuck for a while", 1),
     ("misdirected writes that a read found", 500),
     ("misdirected writes that a start found", 200),
     ("misdirected writes that nothing found", 500),
     ("moves of groups", 20),
     ("nodes cut off from all others", 40),
-    ("nodes dialled that did not answer", 20),
-    ("nodes that ended over a damaged log", 500),
-    ("nodes that ended when their disk failed", 40),
-    ("nodes that hear nobody", 40),
-    ("nodes that nobody hears", 40),
+    ("connection attempts without response", 20),
+    ("nodes halted by a corrupt log", 500),
+    ("nodes halted by a disk error", 40),
+    ("nodes with all incoming links cut", 40),
+    ("nodes with all outgoing links cut", 40),
     ("old disks refused", 40),
-    ("operations that a disk held up", 1),
+    ("disk stalls", 1),
     ("pauses of all clients", 20),
-    ("pieces of snapshots asked for again", 100),
+    ("snapshot chunk retries", 100),
     ("power cuts", 20),
     ("power cuts at any await", 40),
     ("power cuts one after the other", 40),
     ("reads of segments for followers", 20),
-    ("reads that asked the leader", 1),
+    ("linearizable reads", 1),
     ("renames of which a power cut kept both names", 1000),
-    ("repeats found out", 20),
-    ("replicas begun anew", 25_000),
+    ("duplicate batches detected", 20),
+    ("replicas restarted", 25_000),
     ("replicas found damaged", 500),
-    ("replicas made anew", 500),
-    ("replicas woken for a node that was silent or began anew", 40),
-    ("rests of groups", 1),
+    ("replicas rebuilt", 500),
+    ("replicas woken by a silent or restarted node", 40),
+    ("groups quiesced", 1),
     ("sectors of journals that cannot be read", 200),
     ("sectors of segments that cannot be read", 200),
     ("sectors torn", 100),
@@ -62,47 +62,47 @@ pub(crate) const MARKS: &[(&str, u64)] = &[
     ("slow disks", 20),
     ("slow links", 40),
     ("snapshots installed", 20),
-    ("snapshots of which nothing came", 100),
+    ("snapshots failed", 100),
     ("snapshots offered", 20),
-    ("starts refused over a damaged log", 100),
-    ("starts with a clock that runs wrong", 1),
+    ("starts refused because of a corrupt log", 100),
+    ("starts with clock drift", 1),
     ("syncs that failed", 100),
     ("terms that committed something", 1),
-    ("unsynced writes that a power cut cut short", 100),
+    ("unsynced writes truncated by a power cut", 100),
     ("unsynced writes that a power cut kept", 40),
-    ("unsynced writes that a power cut left in pieces", 40),
-    ("unsynced writes that a power cut took back", 40),
+    ("unsynced writes torn by a power cut", 40),
+    ("unsynced writes lost in a power cut", 40),
     ("writes acknowledged", 1),
-    ("writes given up", 100),
-    ("writes lost sight of", 20),
+    ("writes timed out", 100),
+    ("writes with unknown outcome", 20),
     ("writes that failed", 100),
-    ("writes that landed elsewhere", 100),
+    ("writes misdirected", 100),
 ];
 
 /// Maps the simulator's counters to mark names.
 const SIMULATED: &[(&str, &str)] = &[
     ("both_names_kept", "renames of which a power cut kept both names"),
     ("conn_reset", "connections reset"),
-    ("core_pause", "cores that stood still"),
+    ("core_pause", "core pauses"),
     ("crash_at_poll", "power cuts at any await"),
-    ("dial_unanswered", "nodes dialled that did not answer"),
+    ("dial_unanswered", "connection attempts without response"),
     ("disk_slow", "slow disks"),
-    ("disk_stall", "operations that a disk held up"),
-    ("file_system_read_only", "file systems that took no changes any more"),
+    ("disk_stall", "disk stalls"),
+    ("file_system_read_only", "file systems turned read-only"),
     ("kill_at_poll", "kills at any await"),
-    ("length_lost", "lengths of files that a power cut took back"),
+    ("length_lost", "file lengths lost in a power cut"),
     ("link_clog", "links stuck for a while"),
     ("link_slow", "slow links"),
-    ("misdirected_write", "writes that landed elsewhere"),
-    ("mono_drift", "starts with a clock that runs wrong"),
-    ("name_change_lost", "changes of names that a power cut took back"),
-    ("reset_by_absent_peer", "half-open connections found out"),
+    ("misdirected_write", "writes misdirected"),
+    ("mono_drift", "starts with clock drift"),
+    ("name_change_lost", "directory changes lost in a power cut"),
+    ("reset_by_absent_peer", "half-open connections detected"),
     ("sector_torn", "sectors torn"),
     ("sync_error", "syncs that failed"),
-    ("unsynced_write_cut", "unsynced writes that a power cut cut short"),
+    ("unsynced_write_cut", "unsynced writes truncated by a power cut"),
     ("unsynced_write_kept", "unsynced writes that a power cut kept"),
-    ("unsynced_write_lost", "unsynced writes that a power cut took back"),
-    ("unsynced_write_mixed", "unsynced writes that a power cut left in pieces"),
+    ("unsynced_write_lost", "unsynced writes lost in a power cut"),
+    ("unsynced_write_mixed", "unsynced writes torn by a power cut"),
     ("wall_jump", "jumps of the wall clock"),
     ("write_error", "writes that failed"),
 ];
@@ -113,18 +113,18 @@ pub(crate) fn of(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
     let counters = *book.counters.borrow();
     book.add("writes acknowledged", book.acked.borrow().len() as u64);
     book.add("reads of segments for followers", counters.lag_reads);
-    book.add("followers that lacked what was gone", counters.lag_gone);
-    book.add("replicas begun anew", counters.begun_anew);
-    book.add("entries refused for want of room", counters.refused);
-    book.add("changes of members", counters.changes);
+    book.add("followers that needed deleted entries", counters.lag_gone);
+    book.add("replicas restarted", counters.begun_anew);
+    book.add("entries rejected for lack of capacity", counters.refused);
+    book.add("membership changes", counters.changes);
     book.add("elections seen", counters.elections);
-    book.add("rests of groups", counters.rests);
+    book.add("groups quiesced", counters.rests);
     book.add("reads by a lease", counters.lease_reads);
-    book.add("replicas woken for a node that was silent or began anew", counters.woken);
+    book.add("replicas woken by a silent or restarted node", counters.woken);
     book.add("snapshots offered", counters.snapshots_offered);
     book.add("snapshots installed", counters.snapshots_installed);
-    book.add("pieces of snapshots asked for again", counters.snapshots_resumed);
-    book.add("snapshots of which nothing came", counters.snapshots_failed);
+    book.add("snapshot chunk retries", counters.snapshots_resumed);
+    book.add("snapshots failed", counters.snapshots_failed);
     let simulated = cluster.sim.coverage();
     for (name, mark) in SIMULATED {
         book.add(mark, simulated.get(name).copied().unwrap_or(0));

@@ -86,7 +86,7 @@ async fn serve(rt: SimRt, place: Place, book: Rc<Book>, log: Log<SimRt>) {
     });
     for group in book.groups_of(home) {
         match driver.kept(group) {
-            Some(old) if old < book.replica(group, me) => driver.retire(group, "another is to have its place".into()),
+            Some(old) if old < book.replica(group, me) => driver.retire(group, "replaced by a new replica".into()),
             Some(_) => driver.open(group).unwrap(),
             None => {}
         }
@@ -129,7 +129,7 @@ async fn look_after((rt, driver, book): (SimRt, Driver<SimRt>, Rc<Book>), log: L
                 match driver.create(group, book.settings.group.clone(), &Membership::first(book.replica(group, me), all)) {
                     // A corrupt predecessor may still be being deleted, and a small journal may be full.
                     Ok(()) | Err(LogError::Dropping { .. } | LogError::Full { .. } | LogError::DiskFull { .. }) => {}
-                    Err(error) => panic!("a replica of group {group} cannot be made: {error}"),
+                    Err(error) => panic!("failed to create a replica of group {group}: {error}"),
                 }
             }
             renew(&driver, &log, &book, (group, me), wanted.len());
@@ -141,7 +141,7 @@ async fn look_after((rt, driver, book): (SimRt, Driver<SimRt>, Rc<Book>), log: L
             }
             let Some(status) = driver.status(group).filter(|status| status.leads) else { continue };
             let leader = *book.leaders.borrow_mut().entry((group, status.term)).or_insert(status.me);
-            assert_eq!(leader, status.me, "two lead group {group} in term {}", status.term);
+            assert_eq!(leader, status.me, "group {group} has two leaders in term {}", status.term);
             rearrange(&driver, &book, group, &wanted);
         }
     }
@@ -156,7 +156,7 @@ fn renew(driver: &Driver<SimRt>, log: &Log<SimRt>, book: &Book, (group, me): (Gr
         *book.renewed.borrow_mut().entry((group, me)).or_default() += 1;
     } else if driver.is_called(group, new) && log.drop_group(group).is_ok() {
         driver.close(group);
-        book.mark("replicas made anew");
+        book.mark("replicas rebuilt");
     }
 }
 

@@ -47,7 +47,7 @@ fn decode(bytes: &[u8]) -> Result<Counted, String> {
     };
     let (magic, count, begun, crc) = read().map_err(|short| short.to_string())?;
     if magic != MAGIC {
-        return Err("it does not begin as the file of a disk's age does".into());
+        return Err("bad magic number: not a disk generation file".into());
     }
     if crc32c::crc32c(&bytes[..HEAD_BYTES]) != crc {
         return Err("its checksum is wrong".into());
@@ -72,7 +72,7 @@ async fn change<R: Rt>(rt: &R, data: &Path, to: impl Fn(Counted) -> Option<Count
         StartFailed::new(format!("cannot change {}", path.display()), why, advice)
     };
     let before = read(rt, &path).await.map_err(failed)?;
-    let now = to(before).ok_or_else(|| failed("it has come to its end".into()))?;
+    let now = to(before).ok_or_else(|| failed("the disk generation counter overflowed".into()))?;
     block::replace(rt, data, NAME, encode(now)).await.map_err(|e| failed(e.to_string()))?;
     Ok(now)
 }
@@ -93,7 +93,7 @@ mod tests {
             rt.create_dir_all(&config().data).await.expect("made");
             count_up(&rt, &config().data).await.expect("counted").count
         };
-        sim.block_on(NODE, count).expect("it runs to its end")
+        sim.block_on(NODE, count).expect("the simulation completes")
     }
 
     #[test]
@@ -103,7 +103,7 @@ mod tests {
             // Syncing the data directory's own entry is the caller's job.
             assert_eq!(counted(&sim), 1);
             let synced = sim.block_on(NODE, |rt| async move { rt.sync_dir(Path::new("/")).await });
-            synced.expect("it runs to its end").expect("synced");
+            synced.expect("the simulation completes").expect("synced");
             let told = std::rc::Rc::new(std::cell::Cell::new(1));
             let tell = std::rc::Rc::clone(&told);
             sim.node(NODE).start(millpond_runtime::CoreId(0), |rt| async move {

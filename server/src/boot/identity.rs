@@ -1,7 +1,7 @@
 //! Node identity: the single-block `node` file of the data directory, written at the first start and when log directories are added.
 //!
 //! ```text
-//!   0  8  magic "MPNODE\0\0"     8  4  version 1     12  2  homes     14  2  zero
+//!   0  8  magic "MPNODE\0\0"     8  4  version 1     12  2  log dirs  14  2  zero
 //!  16  8  cluster id           24  8  node id       32  4  CRC-32C of bytes 0 to 32, then zeros to 4096
 //! ```
 //!
@@ -63,7 +63,7 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
     };
     let (magic, version, homes, _, cluster_id, node_id, crc) = read().map_err(|short| short.to_string())?;
     if magic != MAGIC {
-        return Err("it does not begin as the file of a node does".into());
+        return Err("bad magic number: not a node identity file".into());
     }
     if crc32c::crc32c(&bytes[..HEAD_BYTES]) != crc {
         return Err("its checksum is wrong".into());
@@ -72,7 +72,7 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
         return Err(format!("it has version {version}, this is version {VERSION}"));
     }
     if !(1..=HOMES_MAX).contains(&homes) {
-        return Err(format!("it tells of {homes} homes"));
+        return Err(format!("invalid number of log directories: {homes}"));
     }
     Ok(Identity { cluster_id, node_id, homes })
 }
@@ -83,7 +83,7 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
 pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined: &mut Option<JoinReply>) -> Result<Identity, StartFailed> {
     let data = &config.data;
     let failed = |e: IoError| {
-        StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check who may write there, and the disk")
+        StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check the directory's permissions and the disk")
     };
     rt.create_dir_all(data).await.map_err(failed)?;
     let cores = u16::try_from(cores).unwrap_or(u16::MAX).min(HOMES_MAX);
@@ -92,7 +92,7 @@ pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined:
         None => {
             let names = rt.list(data).await.map_err(failed)?;
             if names.iter().any(|name| name.starts_with("core-")) {
-                let why = format!("it holds records, and the file {NAME} that says whose they are is missing");
+                let why = format!("it holds records, but the identity file {NAME} is missing");
                 return Err(StartFailed::new(
                     format!("cannot use {}", data.display()),
                     why,
@@ -101,12 +101,12 @@ pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined:
             }
             let identity = begin(rt, config, cores, joined).await?;
             block::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
-            tracing::info!(data = %data.display(), cluster = identity.cluster(), node = identity.node_id, "a new node");
+            tracing::info!(data = %data.display(), cluster = identity.cluster(), node = identity.node_id, "initialized a new node");
             return Ok(identity);
         }
     };
     if identity.homes < cores {
-        tracing::info!(before = identity.homes, now = cores, "there are more cores than homes: new partitions will use all");
+        tracing::info!(before = identity.homes, now = cores, "adding log directories for new cores: new partitions will use all of them");
         identity.homes = cores;
         block::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
     }
@@ -122,7 +122,7 @@ async fn begin<R: Rt>(rt: &R, config: &NodeConfig, cores: u16, joined: &mut Opti
     let reply = super::join::ask(rt, config, None, usize::from(cores)).await?;
     let homes = u16::try_from(reply.homes).ok().filter(|homes| (1..=HOMES_MAX).contains(homes));
     let Some(homes) = homes.filter(|_| reply.node_id > FOUNDER && reply.meta_replica != 0 && reply.cluster_id != 0) else {
-        return Err(StartFailed::new("cannot join the cluster", "its answer makes no sense", "use the same version on all nodes"));
+        return Err(StartFailed::new("cannot join the cluster", "invalid join response", "use the same version on all nodes"));
     };
     let identity = Identity { cluster_id: reply.cluster_id, node_id: reply.node_id, homes };
     *joined = Some(reply);

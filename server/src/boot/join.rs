@@ -53,7 +53,7 @@ pub fn to_wire(id: u64, node: &Node) -> NodeInfo {
 /// Parses a node from its wire format. The sender cannot set its meta replica or state.
 pub fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
     let bad = |what: &str| Failure::new(Code::BadRequest, format!("a node with {what}"), "report this as a bug");
-    let port = |port: &u32| u16::try_from(*port).map_err(|_| bad("a port that cannot be"));
+    let port = |port: &u32| u16::try_from(*port).map_err(|_| bad("an invalid port"));
     let ports = node.ports.iter().map(port).collect::<Result<Vec<u16>, _>>()?;
     if ports.is_empty() || ports.len() > 4_096 || node.host.len() > 255 || node.rack.len() > 255 {
         return Err(bad("no ports, or a name that is too long"));
@@ -63,7 +63,7 @@ pub fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
         ip: node.ip.parse().map_err(|_| bad("no address"))?,
         port: port(&node.port)?,
         ports,
-        homes: u16::try_from(node.homes).map_err(|_| bad("homes that cannot be"))?,
+        homes: u16::try_from(node.homes).map_err(|_| bad("an invalid number of log directories"))?,
         rack: node.rack.clone(),
         meta: 0,
         state: NodeState::In,
@@ -98,17 +98,17 @@ pub(super) async fn ask<R: Rt>(rt: &R, config: &NodeConfig, identity: Option<Ide
         cluster_id: identity.map_or_else(String::new, |identity| identity.cluster()),
         replaces: if identity.is_none() { config.replace.unwrap_or(0) } else { 0 },
     };
-    let mut last = "nobody was asked".to_owned();
+    let mut last = "no seed node was contacted".to_owned();
     for _ in 0..ROUNDS {
         for at in &config.join {
             match timeout(rt, ASK_MAX, ask_one(rt, *at, &request)).await.unwrap_or_else(|late| Err(Failed::Again(late.to_string()))) {
                 Ok(reply) => return Ok(reply),
                 Err(Failed::Again(why)) => {
-                    tracing::info!(%at, why, "this node of the cluster has not taken us in yet");
+                    tracing::info!(%at, why, "join request failed, will retry");
                     last = format!("{at}: {why}");
                 }
                 Err(Failed::ForGood(failure)) if identity.is_some() => {
-                    return Err(StartFailed::new("cannot go on in the cluster", failure.message, failure.advice));
+                    return Err(StartFailed::new("cannot rejoin the cluster", failure.message, failure.advice));
                 }
                 Err(Failed::ForGood(failure)) => {
                     return Err(StartFailed::new("cannot join the cluster", failure.message, failure.advice));
@@ -200,7 +200,7 @@ impl<R: Rt> Core<R> {
             let nodes = catalog.nodes().map(|(id, node)| to_wire(id, node)).collect();
             (catalog.node(done.node).map_or(0, |node| node.meta), first.collect(), nodes)
         };
-        tracing::info!(node = done.node, host = info.host, port = info.port, changed = done.changed, "a node of the cluster");
+        tracing::info!(node = done.node, host = info.host, port = info.port, changed = done.changed, "registered node");
         let homes = u32::from(self.catalog.borrow().homes(self.homes()));
         Ok(JoinReply { cluster_id: self.identity.cluster_id, node_id: done.node, meta_replica, meta_first, nodes, homes })
     }
@@ -211,7 +211,7 @@ impl<R: Rt> Core<R> {
             return Ok(());
         }
         let advice = format!(
-            "stop it first; if it is to go with all that it has, join without --replace and run `millpond node decommission {node}`"
+            "stop it first; to remove it and move its data, join without --replace and run `millpond node decommission {node}`"
         );
         Err(Failure::new(Code::InvalidArgument, format!("node {node} is up, and only a lost one is replaced"), advice))
     }
@@ -226,7 +226,7 @@ impl<R: Rt> Core<R> {
                 tracing::warn!("the catalog does not have this node's current address yet: the disk is full");
                 return Ok(());
             }
-            let failed = |failure: Failure| StartFailed::new("cannot say where this node is", failure.message, failure.advice);
+            let failed = |failure: Failure| StartFailed::new("cannot register this node", failure.message, failure.advice);
             return told.map(drop).map_err(failed);
         }
         loop {
@@ -236,10 +236,10 @@ impl<R: Rt> Core<R> {
                     return Ok(());
                 }
                 Err(failure) if failure.code() == Code::InvalidArgument => {
-                    return Err(StartFailed::new("cannot go on in the cluster", failure.message, failure.advice));
+                    return Err(StartFailed::new("cannot rejoin the cluster", failure.message, failure.advice));
                 }
                 Err(failure) => {
-                    tracing::debug!(why = failure.message, "this node does not know yet what its cluster knows");
+                    tracing::debug!(why = failure.message, "still catching up on cluster metadata");
                     self.rt.sleep(Duration::from_millis(u64::from(failure.retry_after_ms.clamp(20, 200)))).await;
                 }
             }
@@ -269,29 +269,29 @@ impl<R: Rt> Core<R> {
                 core.drop_strangers().await.map_err(|e| e.to_string())
             });
             if let Err(why) = learnt.await? {
-                return Err(Failure::new(Code::Unavailable, why, "make room on the disk"));
+                return Err(Failure::new(Code::Unavailable, why, "free disk space"));
             }
         }
-        tracing::info!(node = self.identity.node_id, "this node knows what its cluster knows");
+        tracing::info!(node = self.identity.node_id, "caught up on cluster metadata");
         Ok(())
     }
 
     /// Spawns the task that periodically increments the disk generation and registers it with the cluster. Core 0 only.
     pub(super) fn grow_older(self: &Rc<Self>, port: u16, ports: &[u16]) {
         let (core, ports) = (Rc::clone(self), ports.to_vec());
-        self.rt.spawn("grow older", Share::Background, async move {
+        self.rt.spawn("disk generation", Share::Background, async move {
             while !core.stopping.get() {
                 core.rt.sleep(AGES_EVERY).await;
                 match super::age::count_up(&core.rt, &core.config.data).await {
                     Ok(counted) => core.shared.set_age(Age { count: counted.count, ..core.shared.age() }),
                     Err(failed) => {
-                        tracing::warn!(%failed, "the age of the disk cannot be counted up");
+                        tracing::warn!(%failed, "failed to increment the disk generation");
                         continue;
                     }
                 }
                 // After a failure, the next generation is registered instead.
                 if let Err(failure) = core.say_where(&core.own_node(port, &ports)).await {
-                    tracing::debug!(failure = failure.message, "the cluster cannot be told how old the disk is");
+                    tracing::debug!(failure = failure.message, "failed to register the disk generation");
                 }
             }
         });
@@ -339,8 +339,8 @@ impl<R: Rt> Core<R> {
 
     /// Creates the local replica of the meta group from a join response.
     pub(super) fn begin_meta(&self, reply: &JoinReply) -> Result<(), StartFailed> {
-        let failed = |why: String| StartFailed::new("cannot begin the replica of the catalog", why, "report this as a bug");
-        let driver = self.drivers.get(&crate::catalog::Home(0)).ok_or_else(|| failed("home 0 is not here".into()))?;
+        let failed = |why: String| StartFailed::new("cannot create the replica of the catalog", why, "report this as a bug");
+        let driver = self.drivers.get(&crate::catalog::Home(0)).ok_or_else(|| failed("log directory 0 is not on this core".into()))?;
         let first = reply.meta_first.iter().map(|r| (r.id, NodeId(r.node_id))).collect();
         let members = millpond_raft::Membership::first(reply.meta_replica, first);
         let config = millpond_log::GroupConfig::from(&crate::catalog::Catalog::meta_settings());

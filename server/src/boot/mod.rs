@@ -4,16 +4,16 @@
 //!   core 0                                              the others
 //!   identity: read, or written at the first start
 //!                 -- Stage::Recovering(identity) -->    wait for it
-//!   open the homes that live here                       the same
-//!   answer calls                                        the same
+//!   open its own log directories                        the same
+//!   serve mesh calls                                    the same
 //!   __meta -> catalog; install it on every core
-//!   create what is missing; load positions everywhere
+//!   create what is missing; load offsets everywhere
 //!   bind the port of all cores
 //!                 -- its number -->                     bind it too
 //!   bind the core's own port                            the same
 //!                 <-- all ports -->
-//!   serve; say where the node is; Stage::Serving        serve
-//!   ... Stage::Stopping: answer what was taken, wait until all cores have, close the homes
+//!   serve; register the address;  Stage::Serving        serve
+//!   ... Stage::Stopping: drain requests, wait for all cores, close the log directories
 //! ```
 //!
 //! A failing core requests a shutdown and closes its end of the mesh, which unblocks the cores that wait for it.
@@ -192,7 +192,7 @@ async fn open_homes<R: Rt>(rt: &R, config: &NodeConfig, identity: Identity, core
         let opened = Log::open(rt.clone(), dir.clone(), settings).await;
         let (log, recovered) = opened.map_err(|e| StartFailed::new(format!("cannot open {}", dir.display()), &e, e.advice()))?;
         if let Some(torn) = &recovered.torn {
-            tracing::info!(file = %torn.file.display(), position = torn.position, bytes = torn.len, "cut a write that the last run had not finished; nobody was told of it");
+            tracing::info!(file = %torn.file.display(), position = torn.position, bytes = torn.len, "truncated a torn write from the previous run; it was never acknowledged");
         }
         let ms = recovered.took_us / 1_000;
         tracing::info!(
@@ -213,7 +213,7 @@ async fn open_homes<R: Rt>(rt: &R, config: &NodeConfig, identity: Identity, core
 async fn introduce<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, StartFailed> {
     let (told, tell) = tokio::sync::oneshot::channel();
     let (here, at) = (Rc::clone(core), ports.clone());
-    core.rt.spawn("introduce", Share::Serve, async move {
+    core.rt.spawn("register", Share::Serve, async move {
         let outcome = here.introduce(at.all, &at.own).await;
         if let Err(Err(failed)) = told.send(outcome) {
             // Startup is no longer waiting for the result.
@@ -224,7 +224,7 @@ async fn introduce<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, Sta
         None => Ok(false),
         Some(Ok(Ok(outcome))) => outcome.map(|()| true),
         Some(_) => {
-            tracing::warn!("this node does not know what its cluster knows: is a majority of it running? Clients are told to come later");
+            tracing::warn!("this node has not caught up on cluster metadata: is a majority of the nodes running? Clients get retriable errors");
             Ok(true)
         }
     }
@@ -236,7 +236,7 @@ async fn introduce<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, Sta
 async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool) -> Result<(), StartFailed> {
     let began = core.rt.mono();
     let log =
-        core.logs.get(&Home(0)).ok_or_else(|| StartFailed::new("cannot find the catalog", "home 0 is not here", "report this as a bug"))?;
+        core.logs.get(&Home(0)).ok_or_else(|| StartFailed::new("cannot find the catalog", "log directory 0 is not on this core", "report this as a bug"))?;
     if log.state(META_GROUP).is_none() && begun {
         // Recreating it would yield a replica that has lost its votes and acknowledged entries, or a second cluster with the same id.
         let advice = "put the journals back, or start with an empty data directory and take this node out of its cluster (millpond node decommission)";
@@ -265,12 +265,12 @@ async fn know<R: Rt>(core: &Rc<Core<R>>, joined: Option<JoinReply>, begun: bool)
     let mut catalog = Catalog::new();
     let end = load::keyed(&core.rt, log, META_GROUP, |key, value| catalog.apply(key, value).map(drop)).await?;
     not_put_back(core, &catalog)?;
-    let lost = |_| StartFailed::new("cannot go on", "another core did not start", "see what it said");
+    let lost = |_| StartFailed::new("cannot continue startup", "another core did not start", "see that core's error");
     for id in core.core_ids() {
         let catalog = catalog.clone();
         let installed = core.at(id, move |core| async move { core.install(catalog).await.map_err(|e| e.to_string()) });
         let failed =
-            |e| StartFailed::new(format!("core {} cannot follow the catalog", id.0), e, "make room on the disk, or report this as a bug");
+            |e| StartFailed::new(format!("core {} failed to apply metadata", id.0), e, "free disk space, or report this as a bug");
         installed.await.map_err(lost)?.map_err(failed)?;
     }
     // The metadata applied from here on may still be stale.
@@ -299,7 +299,7 @@ fn not_put_back<R: Rt>(core: &Core<R>, catalog: &Catalog) -> Result<(), StartFai
         None => Ok(()),
         Some(known) => {
             let error = CatalogError::OldDisk { node, age: age.count, known: known.count };
-            Err(StartFailed::new("cannot go on in the cluster", &error, error.advice()))
+            Err(StartFailed::new("cannot rejoin the cluster", &error, error.advice()))
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
     if named == Named::Silent {
         tracing::info!(
             cluster = own,
-            "no address of --join answers; the data directory belongs to a cluster already, which this node goes on in"
+            "no --join address responds; continuing in the cluster that the data directory belongs to"
         );
     }
     Ok(())
@@ -82,7 +82,7 @@ async fn clusters_at<R: Rt>(rt: &R, addresses: &[SocketAddr], own: &str, is_memb
                  Stop it, remove its data directory, and have it join this cluster with --join and --replace"
             ),
             Ok((welcome, ..)) => drop(clusters.insert(welcome.cluster_id)),
-            Err(why) => tracing::debug!(%at, why, "this address of --join does not answer"),
+            Err(why) => tracing::debug!(%at, why, "no response from --join address"),
         }
     }
     if clusters.is_empty() { Named::Silent } else { Named::Other(clusters) }

@@ -21,7 +21,7 @@ impl Catalog {
     pub fn plan_acls(&self, request: &AlterAcls) -> Result<Plan, CatalogError> {
         let asked = request.add.len() + request.remove.len();
         if asked > ACLS_PER_CHANGE_MAX {
-            return Err(CatalogError::BadAcl { why: "at most 500 are changed at a time" });
+            return Err(CatalogError::BadAcl { why: "at most 500 ACLs can be changed per request" });
         }
         let read = |entries: &[AclEntry]| entries.iter().map(read).collect::<Result<BTreeSet<Acl>, _>>();
         let (mut add, mut remove) = (read(&request.add)?, read(&request.remove)?);
@@ -38,7 +38,7 @@ impl Catalog {
 
 fn read(entry: &AclEntry) -> Result<Acl, CatalogError> {
     fn number<T>(number: i32, of: impl Fn(i8) -> Option<T>) -> Result<T, CatalogError> {
-        i8::try_from(number).ok().and_then(of).ok_or(CatalogError::BadAcl { why: "a number in it means nothing" })
+        i8::try_from(number).ok().and_then(of).ok_or(CatalogError::BadAcl { why: "unknown resource type, pattern type, operation or permission" })
     }
     let acl = Acl {
         resource: number(entry.resource, ResourceType::of_number)?,
@@ -84,9 +84,9 @@ mod tests {
 
     fn alter(catalog: &mut Catalog, add: &[Acl], remove: &[Acl]) -> usize {
         let request = AlterAcls { add: add.iter().map(acl_entry).collect(), remove: remove.iter().map(acl_entry).collect() };
-        let plan = catalog.plan_acls(&request).expect("it may be");
+        let plan = catalog.plan_acls(&request).expect("valid request");
         for record in &plan.records {
-            catalog.apply(&record.key, record.value.as_deref()).expect("we read what we wrote");
+            catalog.apply(&record.key, record.value.as_deref()).expect("planned record applies");
         }
         catalog.check();
         plan.records.len()
@@ -96,7 +96,7 @@ mod tests {
     fn acls_are_added_and_removed() {
         let mut catalog = Catalog::new();
         assert_eq!(alter(&mut catalog, &[acl("a/[\"b"), acl("c"), acl("c")], &[]), 2);
-        assert_eq!(alter(&mut catalog, &[acl("c")], &[acl("nowhere")]), 0, "nothing is to be done");
+        assert_eq!(alter(&mut catalog, &[acl("c")], &[acl("nowhere")]), 0, "the request is a no-op");
         assert_eq!(catalog.acls().iter().cloned().collect::<Vec<_>>(), [acl("a/[\"b"), acl("c")]);
         assert_eq!(alter(&mut catalog, &[], &[acl("a/[\"b"), acl("c")]), 2);
         assert_eq!(catalog, Catalog::new());
@@ -123,7 +123,7 @@ mod tests {
         }
         let full = catalog.plan_acls(&AlterAcls { add: vec![good.clone()], remove: vec![] });
         assert!(matches!(full, Err(CatalogError::Full { .. })), "{full:?}");
-        assert_eq!(alter(&mut catalog, &[acl("a")], &[acl("0")]), 2, "one comes for another");
+        assert_eq!(alter(&mut catalog, &[acl("a")], &[acl("0")]), 2, "replacing an ACL works at the limit");
         let many = AlterAcls { add: vec![good; ACLS_PER_CHANGE_MAX + 1], remove: vec![] };
         assert!(matches!(catalog.plan_acls(&many), Err(CatalogError::BadAcl { .. })));
     }

@@ -308,17 +308,17 @@ impl Catalog {
                 return refuse(why);
             }
             if nodes.len() != replication {
-                return refuse(format!("partitions of a new topic have the same number of replicas, here {replication}"));
+                return refuse(format!("all partitions must have the same number of replicas, here {replication}"));
             }
             if !numbers.contains(partition) {
-                return refuse(format!("partitions are numbered without gaps, here from {} to {}", numbers.start, numbers.end - 1));
+                return refuse(format!("partitions must be numbered without gaps, here from {} to {}", numbers.start, numbers.end - 1));
             }
             if assigned.insert(*partition, nodes.clone()).is_some() {
                 return refuse("it is assigned twice".into());
             }
         }
         if let Some(partition) = numbers.clone().find(|number| !assigned.contains_key(number)) {
-            let why = "replicas are assigned for all new partitions, or for none".into();
+            let why = "replicas must be assigned for all new partitions or for none".into();
             return Err(CatalogError::BadPlacement { name: name.into(), partition, nodes: Vec::new(), why });
         }
         Ok(NewReplicas::Assigned(assigned.into_values().collect()))
@@ -332,11 +332,11 @@ impl Catalog {
             return Some("it has no replicas".into());
         }
         if let Some(node) = nodes.iter().find(|node| !is_there(node)) {
-            return Some(format!("there is no node {node}, or it is about to leave"));
+            return Some(format!("node {node} does not exist or is being decommissioned"));
         }
         let is_distinct = nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
         (!is_distinct || nodes.len() > REPLICATION_MAX as usize)
-            .then(|| format!("each node has one replica, and there are at most {REPLICATION_MAX}"))
+            .then(|| format!("the nodes must be distinct, and at most {REPLICATION_MAX} are allowed"))
     }
 
     /// Allocates replicas for new partitions; `None` (unreplicated) if the founder is the only node.

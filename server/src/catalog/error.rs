@@ -53,13 +53,13 @@ pub enum CatalogError {
         name: String,
     },
     /// The request is based on stale topic metadata.
-    #[error("what is known of topic {name} has changed since it was looked up")]
+    #[error("metadata of topic {name} has changed since it was fetched")]
     Outdated {
         /// Its name.
         name: String,
     },
     /// The topic is internal.
-    #[error("topic {name} is kept by the system itself")]
+    #[error("topic {name} is internal")]
     Internal {
         /// Its name.
         name: String,
@@ -75,7 +75,7 @@ pub enum CatalogError {
         max: usize,
     },
     /// The replication factor is invalid.
-    #[error("topic {name} cannot have {asked} replicas: there are {nodes} nodes to have them")]
+    #[error("topic {name} cannot have {asked} replicas: {nodes} nodes are available")]
     BadReplication {
         /// The topic.
         name: String,
@@ -103,13 +103,13 @@ pub enum CatalogError {
         node: u64,
     },
     /// A node that was removed from the cluster tried to register.
-    #[error("node {node} is no part of this cluster any more")]
+    #[error("node {node} was removed from this cluster")]
     TakenOut {
         /// Its id.
         node: u64,
     },
     /// A node started with a disk restored from an older copy.
-    #[error("the disk of node {node} is older than what its cluster knows of it (it has come to {age}, and was at {known} already)")]
+    #[error("the disk of node {node} is older than the cluster expects (disk generation {age}, last known {known})")]
     OldDisk {
         /// Its id.
         node: u64,
@@ -133,13 +133,13 @@ pub enum CatalogError {
         node: u64,
     },
     /// An ACL is invalid.
-    #[error("an ACL cannot be kept: {why}")]
+    #[error("invalid ACL: {why}")]
     BadAcl {
         /// The reason.
         why: &'static str,
     },
     /// A user name or credential is invalid.
-    #[error("user {name} cannot be kept: {why}")]
+    #[error("invalid user {name}: {why}")]
     BadUser {
         /// Its name, shortened.
         name: String,
@@ -233,22 +233,22 @@ impl CatalogError {
                 Some(spec) => format!("{}: {}. The default is {}", spec.name, spec.help, spec.default),
                 None => "correct the value".into(),
             },
-            Self::BadPartitions { .. } => "ask for another number".into(),
+            Self::BadPartitions { .. } => "request a different partition count".into(),
             Self::TopicExists { .. } => "choose another name, or use --if-not-exists to accept that it exists".into(),
             Self::UnknownTopic { .. } => "see `millpond topic list`, or create it with `millpond topic create`".into(),
-            Self::Outdated { .. } => "look it up again, and ask anew".into(),
-            Self::Internal { .. } => "leave it alone".into(),
+            Self::Outdated { .. } => "refresh the metadata and retry".into(),
+            Self::Internal { .. } => "internal topics cannot be altered or deleted".into(),
             Self::Full { .. } => "delete what is no longer needed".into(),
-            Self::BadReplication { .. } => "ask for fewer, or add nodes (millpond serve --join)".into(),
-            Self::BadPlacement { .. } => "ask for nodes that are in, each once".into(),
+            Self::BadReplication { .. } => "lower the replication factor, or add nodes (millpond serve --join)".into(),
+            Self::BadPlacement { .. } => "list only nodes that are in service, each once".into(),
             Self::UnknownNode { .. } => "list the nodes (millpond cluster status)".into(),
             Self::TakenOut { .. } => "start it with an empty data directory and --join HOST:PORT to join again".into(),
             Self::OldDisk { node, .. } => format!(
-                "what it has forgotten others may count on: start it with an empty data directory to join anew, and take out node {node} (millpond node decommission {node})"
+                "the disk may lack acknowledged writes: start the node with an empty data directory to join again, and remove node {node} (millpond node decommission {node})"
             ),
             Self::NodeInUse { .. } => "wait until they have moved (millpond node decommission)".into(),
             Self::LastNode { .. } => "add a node first, or return one to service (millpond node return)".into(),
-            Self::BadAcl { .. } | Self::BadUser { .. } => "correct that".into(),
+            Self::BadAcl { .. } | Self::BadUser { .. } => "correct the request".into(),
             Self::UnknownUser { .. } => "list the users (millpond user list)".into(),
             Self::BadClientId { .. } => "shorten it".into(),
         }

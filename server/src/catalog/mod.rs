@@ -291,7 +291,7 @@ impl Catalog {
         let (mut added, moved): (Vec<_>, Vec<_>) = request.placements.iter().cloned().partition(|p| p.partition >= have);
         if request.partitions != 0 && request.partitions != have {
             if request.partitions < have {
-                let why = format!("it has {have}, and partitions cannot be taken away");
+                let why = format!("it has {have}, and the partition count cannot be reduced");
                 return Err(CatalogError::BadPartitions { name: topic.name, asked: request.partitions, why });
             }
             let more = request.partitions - have;
@@ -352,7 +352,7 @@ impl Catalog {
     /// Applies one record of `__meta`. A `None` value is a tombstone.
     pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Vec<Effect>, BadRecord> {
         match records::read(key, value)? {
-            Said::Topic(name, None) if name == META => Err(BadRecord::new(META, key, "the catalog never goes")),
+            Said::Topic(name, None) if name == META => Err(BadRecord::new(META, key, "the catalog topic cannot be deleted")),
             Said::Topic(name, Some(topic)) => self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why)),
             Said::Topic(name, None) => Ok(self.drop_topic(&name)),
             Said::Quota(whose, quota) => {
@@ -404,21 +404,21 @@ impl Catalog {
     pub fn check(&self) {
         let mut partitions = 0;
         for (name, topic) in &self.topics {
-            assert_eq!(name, &topic.name, "a topic is filed under its own name");
+            assert_eq!(name, &topic.name, "a topic is indexed by its own name");
             assert!(!topic.partitions.is_empty(), "{name} has partitions");
             assert_eq!(self.names.get(&topic.topic_id), Some(name), "{name} is found by its id");
-            assert!(topic.topic_id < self.ids.topic, "{name}: id {} was never given", topic.topic_id);
+            assert!(topic.topic_id < self.ids.topic, "{name}: id {} was never allocated", topic.topic_id);
             for (number, p) in topic.partitions.iter().enumerate() {
                 partitions += 1;
-                assert!(p.group.0 < self.ids.group, "{name}-{number}: group {} was never given", p.group);
+                assert!(p.group.0 < self.ids.group, "{name}-{number}: group {} was never allocated", p.group);
                 let filed = self.groups.get(&p.group).map(|(n, i)| (n.as_str(), *i as usize));
                 assert_eq!(filed, Some((name.as_str(), number)), "group {} belongs to one partition", p.group);
             }
         }
-        assert_eq!(partitions, self.groups.len(), "no group is left of a topic that is gone");
-        assert_eq!(self.names.len(), self.topics.len(), "no id is left of one");
-        assert!(self.quotas.values().all(|q| !q.is_unlimited()), "a quota limits something");
-        assert!(self.users.values().all(|kept| !kept.is_empty()), "something is kept of every user");
+        assert_eq!(partitions, self.groups.len(), "no group of a deleted topic remains");
+        assert_eq!(self.names.len(), self.topics.len(), "no id of a deleted topic remains");
+        assert!(self.quotas.values().all(|q| !q.is_unlimited()), "unlimited quotas are not stored");
+        assert!(self.users.values().all(|kept| !kept.is_empty()), "every user has a credential");
         self.acls.check();
     }
 
@@ -489,13 +489,13 @@ impl Catalog {
 
     fn put_topic(&mut self, name: String, topic: Topic) -> Result<Vec<Effect>, String> {
         if name == META {
-            return Err("the catalog does not describe its own topic".into());
+            return Err("unexpected record for the catalog topic itself".into());
         }
         if topic.partitions.is_empty() {
             return Err("a topic without partitions".into());
         }
         if topic.partitions.iter().map(|p| p.group).collect::<BTreeSet<_>>().len() != topic.partitions.len() {
-            return Err("one group for two partitions".into());
+            return Err("two partitions share a group".into());
         }
         for (number, p) in topic.partitions.iter().enumerate() {
             match self.groups.get(&p.group) {
@@ -553,7 +553,7 @@ fn check_insync(settings: &TopicSettings, replicas: usize) -> Result<(), Catalog
     if settings.insync_min <= majority || settings.insync_min > replicas {
         return Ok(());
     }
-    let why = format!("a batch is acknowledged once {majority} of its {replicas} replicas have synced it: a majority, and never more");
+    let why = format!("a batch is acknowledged once {majority} of its {replicas} replicas have synced it; waiting for more than a majority is not supported");
     Err(bad_insync(settings, why))
 }
 

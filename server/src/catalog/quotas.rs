@@ -116,8 +116,8 @@ mod tests {
     }
 
     fn apply(catalog: &mut Catalog, request: &AlterQuota) {
-        for record in catalog.plan_quota(request).expect("it is in order").records {
-            catalog.apply(&record.key, record.value.as_deref()).expect("it is a record of ours");
+        for record in catalog.plan_quota(request).expect("valid request").records {
+            catalog.apply(&record.key, record.value.as_deref()).expect("planned record applies");
             catalog.check();
         }
     }
@@ -138,7 +138,7 @@ mod tests {
         }
         assert_eq!(catalog.quotas().count(), all.len());
         for one in &all {
-            assert!(!catalog.plan_quota(one).expect("it is in order").changes(), "it is there: {one:?}");
+            assert!(!catalog.plan_quota(one).expect("valid request").changes(), "already set: {one:?}");
             apply(&mut catalog, &AlterQuota { produce_bytes_per_s: 0, ..one.clone() });
         }
         assert_eq!(catalog.quotas().count(), 0);
@@ -149,7 +149,7 @@ mod tests {
         let catalog = Catalog::default();
         let long = "x".repeat(CLIENT_ID_BYTES_MAX + 1);
         for (user, client) in [(None, Some(&*long)), (Some(&*long), None), (Some("a\0b"), Some("c"))] {
-            catalog.plan_quota(&request(user, client)).expect_err("nobody has that name");
+            catalog.plan_quota(&request(user, client)).expect_err("invalid name");
         }
     }
 }

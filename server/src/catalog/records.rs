@@ -208,7 +208,7 @@ fn of_hex(text: &str) -> Option<Vec<u8>> {
 }
 
 fn read_user(mechanism: Mechanism, value: &UserValue) -> Result<Credential, String> {
-    let bytes = |text: &str| of_hex(text).ok_or_else(|| "bytes that are not written in hexadecimal digits".to_owned());
+    let bytes = |text: &str| of_hex(text).ok_or_else(|| "invalid hexadecimal string".to_owned());
     let credential = Credential {
         salt: bytes(&value.salt)?,
         iterations: value.iterations,
@@ -239,14 +239,14 @@ pub(super) fn meta_first(first: &[Replica]) -> Record {
 /// Decodes one record.
 pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> {
     let bad = |why: String| BadRecord::new(META, key, why);
-    let text = std::str::from_utf8(key).map_err(|_| bad("the key is not text".into()))?;
+    let text = std::str::from_utf8(key).map_err(|_| bad("the key is not valid UTF-8".into()))?;
     if let Some(name) = text.strip_prefix("topic/") {
         let topic = value.map(|v| read_topic(name, parse(key, v)?).map_err(|e| bad(e.to_string()))).transpose()?;
         return Ok(Said::Topic(name.to_owned(), topic));
     }
     let of_client = text.strip_prefix("quota/").map(|client| Ok(Whose::client(client)));
     let of_user = |pair| {
-        let (user, client) = serde_json::from_str(pair).map_err(|_| bad("that is no user's".into()))?;
+        let (user, client) = serde_json::from_str(pair).map_err(|_| bad("invalid user quota key".into()))?;
         Ok(Whose { user: Some(user), client })
     };
     if let Some(whose) = of_client.or_else(|| text.strip_prefix("user-quota/").map(of_user)) {
@@ -255,7 +255,7 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> 
         return Ok(Said::Quota(whose?, quota));
     }
     if let Some(rest) = text.strip_prefix("acl/") {
-        let acl = read_acl(rest).ok_or_else(|| bad("that is no ACL".into()))?;
+        let acl = read_acl(rest).ok_or_else(|| bad("invalid ACL key".into()))?;
         let is_there = value.map(|v| parse::<AclValue>(key, v)).transpose()?.is_some();
         return Ok(Said::Acl(acl, is_there));
     }
@@ -266,7 +266,7 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> 
         return Ok(Said::User(name.to_owned(), mechanism, credential));
     }
     if let Some(id) = text.strip_prefix("node/") {
-        let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| bad("that is no node".into()))?;
+        let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| bad("invalid node id".into()))?;
         let node = value.map(|v| parse::<NodeValue>(key, v)).transpose()?.map(|v| v.node);
         if node.as_ref().is_some_and(|node| node.ports.is_empty()) {
             return Err(bad("a node without ports".into()));
@@ -279,8 +279,8 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> 
             Ok(Said::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
         }
         ("meta", Some(v)) => Ok(Said::MetaFirst(parse::<MetaValue>(key, v)?.first)),
-        ("ids", None) => Err(bad("it is deleted, which no version does".into())),
-        _ => Err(bad("no such kind of key".into())),
+        ("ids", None) => Err(bad("unexpected tombstone".into())),
+        _ => Err(bad("unknown key type".into())),
     }
 }
 
@@ -318,7 +318,7 @@ fn parse<'a, T: Deserialize<'a>>(key: &[u8], value: &'a [u8]) -> Result<T, BadRe
     let bad = |why: String| BadRecord::new(META, key, why);
     let VersionOnly { v } = serde_json::from_slice(value).map_err(|e| bad(e.to_string()))?;
     if v != VERSION {
-        return Err(bad(format!("it has version {v}, and only {VERSION} is known here")));
+        return Err(bad(format!("unsupported record version {v}, expected {VERSION}")));
     }
     serde_json::from_slice(value).map_err(|e| bad(e.to_string()))
 }

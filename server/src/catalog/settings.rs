@@ -67,25 +67,25 @@ pub const SPECS: &[Spec] = &[
         name: "compression.gzip.level",
         values: Values::Int { min: -1, max: 9 },
         default: "-1",
-        help: "kept for Kafka's tools: batches are not recompressed",
+        help: "accepted for Kafka compatibility: batches are not recompressed",
     },
     Spec {
         name: "compression.lz4.level",
         values: Values::Int { min: 1, max: 17 },
         default: "9",
-        help: "kept for Kafka's tools: batches are not recompressed",
+        help: "accepted for Kafka compatibility: batches are not recompressed",
     },
     Spec {
         name: "compression.type",
         values: Values::Word(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
         default: "producer",
-        help: "kept for Kafka's tools: consumers get batches as their producers compressed them, and segments are compressed with zstd on the disk",
+        help: "accepted for Kafka compatibility: consumers get batches as their producers compressed them, and segments are compressed with zstd on the disk",
     },
     Spec {
         name: "compression.zstd.level",
         values: Values::Int { min: -131072, max: 22 },
         default: "3",
-        help: "kept for Kafka's tools: batches are not recompressed",
+        help: "accepted for Kafka compatibility: batches are not recompressed",
     },
     Spec {
         name: "delete.retention.ms",
@@ -97,49 +97,49 @@ pub const SPECS: &[Spec] = &[
         name: "file.delete.delay.ms",
         values: Values::Int { min: 0, max: i64::MAX },
         default: "0",
-        help: "kept for Kafka's tools: a file that goes does so as soon as nobody reads it any more",
+        help: "accepted for Kafka compatibility: a file is deleted as soon as it has no readers",
     },
     Spec {
         name: "flush.messages",
         values: Values::Int { min: 1, max: i64::MAX },
         default: "1",
-        help: "kept for Kafka's tools: every batch is synced before it is acknowledged",
+        help: "accepted for Kafka compatibility: every batch is synced before it is acknowledged",
     },
     Spec {
         name: "flush.ms",
         values: Values::Int { min: 0, max: i64::MAX },
         default: "0",
-        help: "kept for Kafka's tools: every batch is synced before it is acknowledged",
+        help: "accepted for Kafka compatibility: every batch is synced before it is acknowledged",
     },
     Spec {
         name: "follower.replication.throttled.replicas",
         values: Values::Replicas,
         default: "",
-        help: "kept for Kafka's tools: replicas are not throttled by topic",
+        help: "accepted for Kafka compatibility: replicas are not throttled by topic",
     },
     Spec {
         name: "index.interval.bytes",
         values: Values::Int { min: 0, max: i64::MAX },
         default: "4096",
-        help: "kept for Kafka's tools: every block is indexed",
+        help: "accepted for Kafka compatibility: every block is indexed",
     },
     Spec {
         name: "leader.replication.throttled.replicas",
         values: Values::Replicas,
         default: "",
-        help: "kept for Kafka's tools: replicas are not throttled by topic",
+        help: "accepted for Kafka compatibility: replicas are not throttled by topic",
     },
     Spec {
         name: "local.retention.bytes",
         values: Values::Int { min: -2, max: i64::MAX },
         default: "-2",
-        help: "kept for Kafka's tools: there is no remote storage, and all segments are local",
+        help: "accepted for Kafka compatibility: there is no remote storage, and all segments are local",
     },
     Spec {
         name: "local.retention.ms",
         values: Values::Int { min: -2, max: i64::MAX },
         default: "-2",
-        help: "kept for Kafka's tools: there is no remote storage, and all segments are local",
+        help: "accepted for Kafka compatibility: there is no remote storage, and all segments are local",
     },
     Spec {
         name: "max.compaction.lag.ms",
@@ -151,7 +151,7 @@ pub const SPECS: &[Spec] = &[
         name: "max.message.bytes",
         values: Values::Int { min: 0, max: BATCH_BYTES_LIMIT as i64 },
         default: MESSAGE_BYTES,
-        help: "largest batch that is accepted, in bytes, compressed as it comes",
+        help: "maximum batch size in bytes, after the producer's compression",
     },
     Spec {
         name: "message.timestamp.after.max.ms",
@@ -169,13 +169,13 @@ pub const SPECS: &[Spec] = &[
         name: "message.timestamp.type",
         values: Values::Word(&["CreateTime", "LogAppendTime"]),
         default: "CreateTime",
-        help: "whose clock a record's timestamp is: the producer's or the server's",
+        help: "source of record timestamps: the producer's clock or the server's",
     },
     Spec {
         name: "min.cleanable.dirty.ratio",
         values: Values::Ratio,
         default: "0.5",
-        help: "part of a compacted topic that must be new since its last compaction before there is another one",
+        help: "fraction of a compacted topic that must be uncompacted before compaction runs again",
     },
     Spec {
         name: "min.compaction.lag.ms",
@@ -187,31 +187,31 @@ pub const SPECS: &[Spec] = &[
         name: "min.insync.replicas",
         values: Values::Int { min: 1, max: i32::MAX as i64 },
         default: "1",
-        help: "how many replicas have synced a batch before it is acknowledged with acks=all: a majority always has, and more than that cannot be had",
+        help: "replicas that must sync a batch before it is acknowledged with acks=all; a majority always does, and more is not supported",
     },
     Spec {
         name: "preallocate",
         values: Values::Word(&["false", "true"]),
         default: "false",
-        help: "kept for Kafka's tools: journals are written in advance, segments are not",
+        help: "accepted for Kafka compatibility: journals are preallocated, segments are not",
     },
     Spec {
         name: "producer.id.expiration.ms",
         values: Values::Int { min: 60_000, max: i64::MAX },
         default: DAY_MS,
-        help: "how long the sequence numbers of a silent producer are remembered",
+        help: "how long the sequence numbers of an idle producer are retained",
     },
     Spec {
         name: "remote.log.copy.disable",
         values: Values::Word(&["false", "true"]),
         default: "false",
-        help: "kept for Kafka's tools: there is no remote storage",
+        help: "accepted for Kafka compatibility: there is no remote storage",
     },
     Spec {
         name: "remote.log.delete.on.disable",
         values: Values::Word(&["false", "true"]),
         default: "false",
-        help: "kept for Kafka's tools: there is no remote storage",
+        help: "accepted for Kafka compatibility: there is no remote storage",
     },
     Spec {
         name: "remote.storage.enable",
@@ -229,39 +229,39 @@ pub const SPECS: &[Spec] = &[
         name: "retention.ms",
         values: Values::Int { min: -1, max: i64::MAX },
         default: WEEK_MS,
-        help: "segments go when their youngest record is older than this; -1 keeps them for ever",
+        help: "a segment is deleted when its newest record is older than this; -1 for no limit",
     },
     Spec {
         name: "segment.bytes",
         values: Values::Int { min: 1_048_576, max: i32::MAX as i64 },
         default: SEGMENT_BYTES,
-        help: "size at which a segment is sealed and a new one begun; 1 GiB at most, whatever is set",
+        help: "size at which a segment is sealed and a new one started; capped at 1 GiB",
     },
     Spec {
         name: "segment.index.bytes",
         values: Values::Int { min: 4, max: i64::MAX },
         default: "10485760",
-        help: "kept for Kafka's tools: an index is as long as its segment needs",
+        help: "accepted for Kafka compatibility: an index grows with its segment",
     },
     Spec {
         name: "segment.jitter.ms",
         values: Values::Int { min: 0, max: i64::MAX },
         default: "0",
-        help: "kept for Kafka's tools: segments are sealed one at a time for each core",
+        help: "accepted for Kafka compatibility: segments are sealed one at a time for each core",
     },
     Spec {
         name: "segment.ms",
         values: Values::Int { min: 1, max: i64::MAX },
         default: WEEK_MS,
-        help: "age at which a segment is sealed even if it is small; 1 s at least, whatever is set",
+        help: "age at which a segment is sealed even if it is small; values below 1 s act as 1 s",
     },
     Spec {
         name: "unclean.leader.election.enable",
         values: Values::False(
-            "acknowledged records would be lost without anybody's decision; where a majority of the replicas is lost for good, see `millpond node recover`",
+            "acknowledged records could be lost silently; if a majority of the replicas is permanently lost, see `millpond node recover`",
         ),
         default: "false",
-        help: "whether a replica that lacks acknowledged records may become the leader: never by itself (`millpond node recover`)",
+        help: "whether a replica that lacks acknowledged records may become the leader: never automatically (`millpond node recover`)",
     },
 ];
 
@@ -464,4 +464,4 @@ fn canonical(spec: &Spec, value: &str) -> Result<String, CatalogError> {
     }
 }
 
-const _: () = assert!(BATCH_BYTES_MAX == 1_048_588, "MESSAGE_BYTES spells this number");
+const _: () = assert!(BATCH_BYTES_MAX == 1_048_588, "MESSAGE_BYTES must equal BATCH_BYTES_MAX");

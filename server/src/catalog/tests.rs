@@ -22,7 +22,7 @@ fn wire(settings: &[(&str, &str)]) -> Vec<Setting> {
 fn apply(catalog: &mut Catalog, plan: &Plan) -> Vec<Effect> {
     let mut effects = Vec::new();
     for r in &plan.records {
-        effects.extend(catalog.apply(&r.key, r.value.as_deref()).expect("we read what we wrote"));
+        effects.extend(catalog.apply(&r.key, r.value.as_deref()).expect("planned record applies"));
     }
     catalog.check();
     effects
@@ -64,11 +64,11 @@ fn kafka_settings_are_accepted_unless_misleading() {
         ("min.cleanable.dirty.ratio", "0.01"),
         ("preallocate", "true"),
     ];
-    let settings = TopicSettings::new(kept).expect("all of them hold");
+    let settings = TopicSettings::new(kept).expect("all are accepted");
     let mut expected = kept;
     expected.sort_unstable();
-    assert_eq!(settings.overrides().collect::<Vec<_>>(), expected, "and described as they were set");
-    assert_eq!((settings.segment_bytes, settings.segment_ms), (1 << 30, 1_000), "within what the log can do");
+    assert_eq!(settings.overrides().collect::<Vec<_>>(), expected, "values are reported as they were set");
+    assert_eq!((settings.segment_bytes, settings.segment_ms), (1 << 30, 1_000), "effective values are clamped");
     for (name, value) in [
         ("unclean.leader.election.enable", "true"),
         ("compression.type", "bzip2"),
@@ -79,7 +79,7 @@ fn kafka_settings_are_accepted_unless_misleading() {
         ("min.insync.replicas", "0"),
         ("max.compaction.lag.ms", "0"),
     ] {
-        TopicSettings::new([(name, value)]).expect_err("it would not hold");
+        TopicSettings::new([(name, value)]).expect_err("invalid or unsupported value");
     }
     TopicSettings::new([("max.compaction.lag.ms", "5"), ("min.compaction.lag.ms", "6")]).expect_err("they contradict each other");
     // A majority of three is two, of one is one.
@@ -92,7 +92,7 @@ fn kafka_settings_are_accepted_unless_misleading() {
     for (replication, n) in [(1, "2"), (2, "3")] {
         assert!(catalog.plan_create(&insync("t", replication, n), 1).is_ok(), "{n} of {replication}");
     }
-    assert!(catalog.plan_alter(&AlterTopic { replication: 1, ..alter("two", 0, &[]) }, 1).is_err(), "one is not two");
+    assert!(catalog.plan_alter(&AlterTopic { replication: 1, ..alter("two", 0, &[]) }, 1).is_err(), "replication factor below min.insync.replicas");
     assert!(catalog.plan_alter(&alter("two", 0, &[("min.insync.replicas", "3")]), 1).is_err());
     assert!(catalog.plan_alter(&AlterTopic { replication: 1, ..alter("two", 0, &[("min.insync.replicas", "1")]) }, 1).is_ok());
 }
@@ -164,7 +164,7 @@ fn create_is_idempotent_per_attempt() {
     let attempt = |attempt| CreateTopic { attempt, ..create("a", 2, &[]) };
     let plan = catalog.plan_create(&attempt(7), 2).expect("valid");
     apply(&mut catalog, &plan);
-    let again = catalog.plan_create(&attempt(7), 2).expect("it was this one");
+    let again = catalog.plan_create(&attempt(7), 2).expect("same attempt");
     assert_eq!((again.changes(), again.topic), (false, plan.topic));
     for other in [0, 8] {
         assert_eq!(catalog.plan_create(&attempt(other), 2), Err(CatalogError::TopicExists { name: "a".into() }));
@@ -175,7 +175,7 @@ fn create_is_idempotent_per_attempt() {
     let plan = catalog.plan_create(&CreateTopic { name: "b".into(), ..attempt(0) }, 2).expect("valid");
     apply(&mut catalog, &plan);
     let nobodys = CreateTopic { name: "b".into(), ..attempt(0) };
-    assert!(catalog.plan_create(&nobodys, 2).is_err(), "0 is no attempt");
+    assert!(catalog.plan_create(&nobodys, 2).is_err(), "0 means no attempt token");
 }
 
 /// A delayed request neither recreates a topic deleted in the meantime nor deletes one created in the meantime.
@@ -185,8 +185,8 @@ fn requests_based_on_stale_metadata_are_rejected() {
     let (first, as_of) = (catalog.topic("a").expect("there").topic_id, catalog.epoch());
     let late = CreateTopic { if_not_exists: true, as_of, ..create("a", 1, &[]) };
     let late_delete = DeleteTopic { topic_id: Some(first), ..delete("a") };
-    assert!(!catalog.plan_create(&late, 2).expect("it is there").changes());
-    let plan = catalog.plan_delete(&late_delete).expect("it is the one");
+    assert!(!catalog.plan_create(&late, 2).expect("the topic exists").changes());
+    let plan = catalog.plan_delete(&late_delete).expect("the topic id matches");
     apply(&mut catalog, &plan);
     let outdated = Err(CatalogError::Outdated { name: "a".into() });
     assert_eq!(catalog.plan_create(&late, 2), outdated);
@@ -194,7 +194,7 @@ fn requests_based_on_stale_metadata_are_rejected() {
     let plan = catalog.plan_create(&anew, 2).expect("nothing was deleted since");
     apply(&mut catalog, &plan);
     assert_eq!(catalog.plan_delete(&late_delete), outdated);
-    assert_eq!(catalog.plan_delete(&DeleteTopic { topic_id: Some(0), ..delete("a") }), outdated, "whoever asked knew of none");
+    assert_eq!(catalog.plan_delete(&DeleteTopic { topic_id: Some(0), ..delete("a") }), outdated, "the client expected no such topic");
     assert!(catalog.plan_delete(&delete("a")).expect("any").changes());
 }
 
@@ -205,7 +205,7 @@ fn altering_grows_and_sets_and_never_shrinks() {
     let plan = catalog.plan_alter(&alter("a", 5, &[("retention.ms", ""), ("segment.ms", "5000")]), 2).expect("valid");
     let effects = apply(&mut catalog, &plan);
     let after = catalog.topic("a").expect("there");
-    assert_eq!(after.partitions[..2], before.partitions[..], "what is there stays where it is");
+    assert_eq!(after.partitions[..2], before.partitions[..], "existing partitions do not move");
     assert_eq!(after.partitions.len(), 5);
     assert_eq!(after.settings.overrides().collect::<Vec<_>>(), [("segment.ms", "5000")]);
     assert_eq!(effects.iter().filter(|e| matches!(e, Effect::Alter(..))).count(), 2);
@@ -275,7 +275,7 @@ fn cluster(nodes: u64) -> Catalog {
     let plan = catalog.plan_bootstrap(1);
     apply(&mut catalog, &plan);
     for id in 1..=nodes {
-        let (given, plan) = catalog.plan_node((id == 1).then_some(1), node(7000 + 10 * id as u16)).expect("taken in");
+        let (given, plan) = catalog.plan_node((id == 1).then_some(1), node(7000 + 10 * id as u16)).expect("node registers");
         apply(&mut catalog, &plan);
         assert_eq!(given, id);
     }
@@ -330,7 +330,7 @@ fn broken_replica_is_rebuilt_only_if_others_form_majority() {
     let new = after.wanted[1];
     assert!(new.node == old.node && new.id > old.id, "{after:?}");
     assert!(before.wanted.iter().zip(&after.wanted).all(|(b, a)| b == a || *b == old) && after.now == before.now, "{after:?}");
-    assert_eq!(partition(&catalog, "t").lives_on(old.node), Lives::Replica(new.id), "the new one is to be there");
+    assert_eq!(partition(&catalog, "t").lives_on(old.node), Lives::Replica(new.id), "the node hosts the new replica");
     // A late duplicate report is a no-op.
     assert!(!catalog.plan_renew(&[(group, old)]).changes());
     // After the rebuild, the new replica can be rebuilt in turn.
@@ -379,7 +379,7 @@ fn heal(catalog: &mut Catalog) {
         }
         apply(catalog, &plan);
     }
-    panic!("it never ends");
+    panic!("repair does not converge");
 }
 
 /// Takes a node out of the cluster.
@@ -387,7 +387,7 @@ fn decommission(catalog: &mut Catalog, id: u64) {
     let plan = catalog.plan_node_state(id, NodeState::Leaving).expect("known");
     apply(catalog, &plan);
     heal(catalog);
-    let plan = catalog.plan_node_gone(id).expect("it has nothing");
+    let plan = catalog.plan_node_gone(id).expect("the node has no replicas");
     apply(catalog, &plan);
 }
 
@@ -458,7 +458,7 @@ fn rebalance_never_targets_second_replica_on_a_node() {
         let plan = catalog.plan_create(&create("t", partitions, &[]), 1).expect("valid");
         apply(&mut catalog, &plan);
         for port in [7777, 8888] {
-            let (_, plan) = catalog.plan_node(None, node(port)).expect("taken in");
+            let (_, plan) = catalog.plan_node(None, node(port)).expect("node registers");
             apply(&mut catalog, &plan);
         }
         for _ in 0..3 {
@@ -495,7 +495,7 @@ fn reassignment_moves_only_the_requested_partitions() {
     assert_eq!(wanted(&catalog, "t"), [before[0].clone(), to.to_vec()]);
     let replicas = |catalog: &Catalog| catalog.topic("t").expect("created").partitions[1].replicas.clone().expect("it has some");
     let is = replicas(&catalog);
-    assert!(!is.is_settled() && is.wanted[1] == is.now[0], "who stays is the same replica: {is:?}");
+    assert!(!is.is_settled() && is.wanted[1] == is.now[0], "a retained node keeps its replica id: {is:?}");
     // A retry is a no-op. After a cancellation, joining replicas keep their logs until the membership is reported.
     assert!(!catalog.plan_alter(&put(1, &to), 1).expect("valid").changes());
     let plan = catalog.plan_alter(&put(1, &[]), 1).expect("valid");
@@ -507,7 +507,7 @@ fn reassignment_moves_only_the_requested_partitions() {
     }
     let plan = catalog.plan_node_state(free[0], NodeState::Leaving).expect("known");
     apply(&mut catalog, &plan);
-    assert!(catalog.plan_alter(&put(0, &[free[0]]), 1).is_err(), "it is about to leave");
+    assert!(catalog.plan_alter(&put(0, &[free[0]]), 1).is_err(), "the node is being decommissioned");
 }
 
 #[test]
@@ -586,7 +586,7 @@ fn plan(catalog: &Catalog, step: &Step) -> Result<Plan, CatalogError> {
 fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> Catalog {
     let mut catalog = Catalog::new();
     for r in records {
-        catalog.apply(&r.key, r.value.as_deref()).expect("we read what we wrote");
+        catalog.apply(&r.key, r.value.as_deref()).expect("planned record applies");
     }
     catalog.check();
     catalog
@@ -625,7 +625,7 @@ proptest! {
                 match effect {
                     Effect::Alter(home, group, settings) => prop_assert_eq!(&groups[&(home, group)], &settings),
                     Effect::Create(_, group, _) => prop_assert_eq!(group, META_GROUP),
-                    other => prop_assert!(false, "nothing is left undone: {:?}", other),
+                    other => prop_assert!(false, "unexpected effect: {:?}", other),
                 }
             }
         }

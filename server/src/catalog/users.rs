@@ -106,9 +106,9 @@ mod tests {
     }
 
     fn apply(catalog: &mut Catalog, request: &AlterUser) {
-        let plan = catalog.plan_user(request).expect("it may be");
+        let plan = catalog.plan_user(request).expect("valid request");
         for record in &plan.records {
-            catalog.apply(&record.key, record.value.as_deref()).expect("we read what we wrote");
+            catalog.apply(&record.key, record.value.as_deref()).expect("planned record applies");
         }
         catalog.check();
     }
@@ -126,7 +126,7 @@ mod tests {
         apply(&mut catalog, &alter("a/b=c,d", vec![], &[1]));
         let gone = alter("a/b=c,d", vec![], &[1]);
         assert!(catalog.plan_user(&gone).is_err());
-        assert!(!catalog.plan_user(&AlterUser { again: true, ..gone }).expect("it may have been done before").changes());
+        assert!(!catalog.plan_user(&AlterUser { again: true, ..gone }).expect("a retried deletion succeeds").changes());
         assert_eq!(catalog.users().count(), 0);
         assert_eq!(catalog, Catalog::new());
     }
@@ -167,7 +167,7 @@ mod tests {
             Some(&Credential { salt: vec![1], iterations: 4_096, stored_key: vec![2; 32], server_key: vec![3; 32] }),
         );
         let value = String::from_utf8(record.value.expect("a value").to_vec()).expect("text");
-        catalog.apply(&record.key, Some(value.as_bytes())).expect("sound");
+        catalog.apply(&record.key, Some(value.as_bytes())).expect("valid record");
         for (from, to) in [("4096", "1"), ("\"01\"", "\"0\""), ("\"01\"", "\"0x\""), ("0202", "02"), ("\"v\":1", "\"v\":2")] {
             let damaged = value.replacen(from, to, 1);
             assert_ne!(damaged, value);

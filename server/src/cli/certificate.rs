@@ -115,7 +115,7 @@ impl Authority {
         valid_for(&mut params, self.days)?;
         let cert = params.self_signed(&key).map_err(|e| failed("sign the authority", &e))?;
         let (cert_at, key_at) = put(&self.out, kind.file, &cert.pem(), &key)?;
-        let text = format!("{} is the authority; {} signs for it: keep it safe", cert_at.display(), key_at.display());
+        let text = format!("wrote CA certificate {} and its private key {}: keep the key secret", cert_at.display(), key_at.display());
         out.either(&json!({ "certificate": cert_at, "key": key_at }), text)
     }
 }
@@ -137,7 +137,7 @@ impl Client {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let (cert_at, key_at, ca) = CLIENTS.sign(params, &self.name, (&self.ca, self.out.as_deref()), self.days)?;
         let text = format!(
-            "{} and {} are those of the user CN={}, where nodes are started with --tls-client-ca {}",
+            "wrote {} and {} for user CN={}; start the nodes with --tls-client-ca {}",
             cert_at.display(),
             key_at.display(),
             self.name,
@@ -170,7 +170,7 @@ impl Kind {
         let text = fs::read_to_string(&at).map_err(|e| {
             Fail::new(
                 format!("read {}: {e}", at.display()),
-                format!("make an authority by `{}`, or say where it is with --ca DIR", self.command),
+                format!("create a CA with `{}`, or give its directory with --ca DIR", self.command),
             )
         })?;
         let signer = KeyPair::from_pem(&text).map_err(|e| failed(&format!("read {}", at.display()), &e))?;
@@ -187,7 +187,7 @@ impl Kind {
 }
 
 fn new_key() -> Result<KeyPair> {
-    KeyPair::generate().map_err(|e| failed("make a key", &e))
+    KeyPair::generate().map_err(|e| failed("generate a key", &e))
 }
 
 fn failed(doing: &str, error: &rcgen::Error) -> Fail {
@@ -208,7 +208,7 @@ fn valid_for(params: &mut CertificateParams, days: i64) -> Result {
 
 /// Writes a certificate and its key, which only the owner can read. Never overwrites a file.
 fn put(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(PathBuf, PathBuf)> {
-    fs::create_dir_all(dir).map_err(|e| Fail::io(format_args!("make {}", dir.display()), &e))?;
+    fs::create_dir_all(dir).map_err(|e| Fail::io(format_args!("create {}", dir.display()), &e))?;
     // Replace characters that are unsafe in file names.
     let name = name.replace(['/', ':', '*'], "_");
     let (cert_at, key_at) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key.pem")));
@@ -216,7 +216,7 @@ fn put(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(PathBuf, Pa
         let written =
             fs::File::options().write(true).create_new(true).mode(mode).open(at).and_then(|mut file| file.write_all(text.as_bytes()));
         written.map_err(|e| {
-            Fail::new(format!("write {}: {e}", at.display()), "remove it first if it is of no use any more, or choose another --out")
+            Fail::new(format!("write {}: {e}", at.display()), "remove the existing file if it is no longer needed, or choose another --out")
         })?;
     }
     Ok((cert_at, key_at))

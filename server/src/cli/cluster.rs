@@ -92,7 +92,7 @@ fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
         return out.line("all is well");
     }
     problems.iter().try_for_each(|problem| out.line(problem))?;
-    out.line("This is the state of this moment: `millpond cluster health` reports what does not pass by itself.")
+    out.line("These problems may be transient: `millpond cluster health` reports only persistent ones.")
 }
 
 fn rebalance(plan: &RebalanceReply, dry_run: bool, out: &mut Out) -> Result {
@@ -125,6 +125,6 @@ fn rebalance(plan: &RebalanceReply, dry_run: bool, out: &mut Out) -> Result {
     let rows: Vec<Vec<String>> = plan.loads.iter().map(row).collect();
     out.table(&["NODE", "REPLICAS", "SHOULD LEAD"], &rows)?;
     out.line("")?;
-    let would = if dry_run { "would move" } else { "move, while everything is in use: see `millpond cluster status`" };
+    let would = if dry_run { "would move" } else { "move in the background: see `millpond cluster status`" };
     out.line(format!("{} replica(s) and {} leader(s) {would}", plan.moves.len(), plan.leaders))
 }

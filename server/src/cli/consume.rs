@@ -56,7 +56,7 @@ pub(super) struct Consume {
 
 async fn commit(source: &mut Source, out: &mut Out) -> Result {
     if !source.commit().await? {
-        out.note("the group has not heard of this member for too long, or was restarted: the last records come again");
+        out.note("offset commit rejected: the session expired or the coordinator restarted; the last records will be redelivered");
     }
     Ok(())
 }

@@ -72,14 +72,14 @@ struct Node {
 
 impl DevCluster {
     pub(super) async fn run(self, out: &mut Out) -> Result {
-        let failed = |e| Fail::io("hear signals", &e);
+        let failed = |e| Fail::io("install signal handlers", &e);
         let (mut term, mut int) = (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
-        std::fs::create_dir_all(&self.data).map_err(|e| Fail::io(format_args!("make {}", self.data.display()), &e))?;
+        std::fs::create_dir_all(&self.data).map_err(|e| Fail::io(format_args!("create {}", self.data.display()), &e))?;
         let mut nodes = Vec::new();
         let started = tokio::select! {
             started = self.start(&mut nodes) => started,
-            _ = term.recv() => Err(Fail::new("stopped before all nodes served", "")),
-            _ = int.recv() => Err(Fail::new("stopped before all nodes served", "")),
+            _ = term.recv() => Err(Fail::new("interrupted before all nodes were ready", "")),
+            _ = int.recv() => Err(Fail::new("interrupted before all nodes were ready", "")),
         };
         if let Err(failed) = started {
             stop(&mut nodes).await;
@@ -113,7 +113,7 @@ impl DevCluster {
 
     fn address(&self, n: u16) -> Result<SocketAddr> {
         let port = (n - 1).checked_mul(SPACING).and_then(|more| self.listen.port().checked_add(more)).filter(|p| *p < u16::MAX - SPACING);
-        let port = port.ok_or_else(|| Fail::usage("there are not so many ports", "choose a lower port with --listen, or fewer nodes"))?;
+        let port = port.ok_or_else(|| Fail::usage("port number out of range", "choose a lower port with --listen, or fewer nodes"))?;
         Ok(SocketAddr::new(self.listen.ip(), port))
     }
 

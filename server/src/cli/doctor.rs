@@ -40,8 +40,8 @@ impl Doctor {
         out.flush()?;
         match failed {
             0 => Ok(()),
-            1 => Err(Fail::new("one check failed", "do what it says above, then run `millpond doctor` again")),
-            n => Err(Fail::new(format!("{n} checks failed"), "do what they say above, then run `millpond doctor` again")),
+            1 => Err(Fail::new("one check failed", "follow the advice above, then run `millpond doctor` again")),
+            n => Err(Fail::new(format!("{n} checks failed"), "follow the advice above, then run `millpond doctor` again")),
         }
     }
 }

@@ -74,9 +74,9 @@ impl Fail {
         }
         let advice = match source.kind() {
             io::ErrorKind::NotFound => "check the path",
-            io::ErrorKind::PermissionDenied => "check who may read and write it",
+            io::ErrorKind::PermissionDenied => "check the file permissions",
             io::ErrorKind::AddrInUse => "another process listens there: stop it, or choose another address",
-            io::ErrorKind::StorageFull => "make room on the disk",
+            io::ErrorKind::StorageFull => "free some disk space",
             _ => "",
         };
         Self::new(format!("cannot {doing}: {source}"), advice)

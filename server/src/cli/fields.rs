@@ -96,5 +96,5 @@ fn time_ms(value: &Value) -> Result<i64, String> {
         Value::String(text) => units::time(text),
         _ => None,
     };
-    ms.ok_or_else(|| format!("{value} is no time: give ms since 1970, or text such as 2026-01-31T12:00:00Z"))
+    ms.ok_or_else(|| format!("{value} is not a valid time: give ms since 1970, or text such as 2026-01-31T12:00:00Z"))
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Address of a local server that was started without settings.
 const SERVER: &str = "127.0.0.1:7400";
 
-/// Options that may stand before or behind the name of a command. Each command accepts and shows those it uses: see [`TAKES`].
+/// Options that may appear before or after the name of a command. Each command accepts and shows those it uses: see [`TAKES`].
 #[derive(Args, Clone)]
 #[command(next_help_heading = "Common options")]
 pub(super) struct Global {

@@ -106,16 +106,16 @@ fn advice(problems: &BTreeSet<Problem>) -> String {
     let has = |kind: fn(&Problem) -> bool| problems.iter().any(kind);
     let mut steps = Vec::new();
     if has(|p| matches!(p, Problem::DiskFull { .. })) {
-        steps.push("enlarge the file system of the data directory, or remove other files from it: writes resume by themselves");
+        steps.push("enlarge the file system of the data directory, or remove other files from it: writes resume automatically");
     }
     if has(|p| matches!(p, Problem::NodeDown { .. })) {
-        steps.push("start the nodes that do not answer again, with their data directories, or repair their network");
+        steps.push("restart the unresponsive nodes with their data directories, or repair their network");
     }
     if has(|p| matches!(p, Problem::NodesMissing { .. })) {
         steps.push("start the missing nodes with `millpond serve --join HOST:PORT`");
     }
     if has(|p| matches!(p, Problem::UnderReplicated { .. })) && !has(|p| matches!(p, Problem::NodeDown { .. })) {
-        steps.push("replicas that are behind catch up by themselves; if there are fewer nodes than replicas, add a node or lower `topic alter --replication`");
+        steps.push("lagging replicas catch up automatically; if there are fewer nodes than replicas, add a node or lower `topic alter --replication`");
     }
     if steps.is_empty() {
         steps.push("see `millpond cluster status` and the logs of the nodes");

@@ -88,16 +88,16 @@ fn describe(path: &Path, bytes: &[u8], entries: bool) -> String {
                 node.node_id,
                 node.cluster_id,
                 node.homes,
-                if node.homes == 1 { "home" } else { "homes" }
+                if node.homes == 1 { "log directory" } else { "log directories" }
             ),
             Err(why) => format!("{DAMAGED} at byte 0: {why}\n"),
         };
     }
     if age::is_it(bytes) {
-        return "how often the node was started: see docs/format.md\n".into();
+        return "disk generation of the node: see docs/format.md\n".into();
     }
     if path.file_name().is_some_and(|name| name == ".probe") {
-        return "left by a check of the disk\n".into();
+        return "leftover of a disk probe\n".into();
     }
     if bytes.is_empty() {
         let lock = path.file_name().is_some_and(|name| name == "lock");

@@ -65,19 +65,19 @@ impl Node {
         }
         let remote = Remote::connect(global).await?;
         match self {
-            Self::Recover(_) => unreachable!("it was done above"),
+            Self::Recover(_) => unreachable!("handled above"),
             Self::Drain(args) => {
                 remote.alter_node(args.node, NodeChange::Drain).await?;
                 let left = |node: &NodeHealth| if node.up { node.leads_with_others } else { 0 };
                 until_none(&remote, args.node, args.wait, out, left, "groups that it leads").await?;
                 out.either(
                     &json!({ "node": args.node, "state": "drained" }),
-                    format!("node {} leads nothing: stop it when you like", args.node),
+                    format!("node {} leads nothing and can be stopped", args.node),
                 )
             }
             Self::Return(args) => {
                 remote.alter_node(args.node, NodeChange::Return).await?;
-                out.either(&json!({ "node": args.node, "state": "in" }), format!("node {} has replicas and leads again", args.node))
+                out.either(&json!({ "node": args.node, "state": "in" }), format!("node {} is back in service", args.node))
             }
             Self::Decommission(args) => {
                 for node in &args.nodes {
@@ -86,7 +86,7 @@ impl Node {
                 for node in args.nodes {
                     until_none(&remote, node, args.wait, out, |node| node.replicas, "replicas").await?;
                     remote.alter_node(node, NodeChange::Remove).await?;
-                    let text = format!("node {node} is no part of the cluster any more: stop it, its data directory is of no use");
+                    let text = format!("node {node} was removed from the cluster: stop it; its data directory is no longer needed");
                     out.either(&json!({ "node": node, "state": "gone" }), text)?;
                 }
                 Ok(())
@@ -113,7 +113,7 @@ async fn until_none(remote: &Remote, id: u64, wait: Duration, out: &Out, left: i
             progress.finish();
             return Err(Fail::new(
                 format!("node {id} still has {now} {what} after {}", humantime::format_duration(wait)),
-                "see `millpond cluster status` for what keeps them; the work goes on, run the command again to wait for it",
+                "see `millpond cluster status` for the cause; the operation continues, run the command again to wait for it",
             ));
         }
         tokio::time::sleep(LOOK).await;

@@ -23,7 +23,7 @@ pub(super) fn read(file: Option<&Path>, option: &str, question: &str) -> Result<
         }
     };
     if line.is_empty() || line.len() > PASSWORD_BYTES_MAX {
-        let message = format!("a password of {} bytes, from 1 to {PASSWORD_BYTES_MAX} are taken", line.len());
+        let message = format!("invalid password of {} bytes: the length must be 1 to {PASSWORD_BYTES_MAX}", line.len());
         return Err(Fail::new(message, format!("write it into the first line of {option}, or of standard input")));
     }
     Ok(line)

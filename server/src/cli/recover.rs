@@ -25,13 +25,13 @@ use std::{
 /// Recover partitions that lost the majority of their replicas; acknowledged records may be lost
 #[derive(Args)]
 #[command(after_help = "\
-This is the last resort, for disks that are lost for good. The node must be
+This is the last resort, for disks that are lost forever. The node must be
 stopped. Without --unclean the replicas on this disk are listed and nothing is
 changed. With it, each named partition continues with this replica alone:
 records that only the lost replicas had are gone, and those replicas must never
 return.
 
-1. Stop the remaining nodes, and choose the one whose replicas end last.
+1. Stop the remaining nodes, and choose the one with the longest logs.
 2. Recover there. If the metadata (__meta) lost its majority, use --all.
 3. Start the node, remove the lost ones (`millpond node decommission ID ID`),
    and let new ones join.
@@ -63,21 +63,21 @@ fn partition(text: &str) -> std::result::Result<(String, u32), String> {
 impl Recover {
     pub(super) async fn run(self, out: &mut Out) -> Result {
         if self.unclean && !self.all && self.partition.is_empty() {
-            return Err(Fail::usage("which partitions are to be recovered?", "name them with --partition TOPIC/N, or give --all"));
+            return Err(Fail::usage("no partitions were selected for recovery", "name them with --partition TOPIC/N, or give --all"));
         }
         if !self.data.is_dir() {
-            return Err(Fail::new(format!("{} is no directory", self.data.display()), "give the data directory of a node"));
+            return Err(Fail::new(format!("{} is not a directory", self.data.display()), "give the data directory of a node"));
         }
         let (all, named, act) = (self.all, self.partition.clone(), self.unclean);
         let chosen = move |topic: &str, number: u32| act && (all || named.iter().any(|(t, n)| t == topic && *n == number));
         let config = config(self.data.clone());
         let left = tokio::task::spawn_blocking(move || serve::recover(config, chosen));
-        let left = left.await.map_err(|e| Fail::new(format!("the recovery ended: {e}"), "report this as a bug"))?;
+        let left = left.await.map_err(|e| Fail::new(format!("recovery task failed: {e}"), "report this as a bug"))?;
         let left = left.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
         for (topic, number) in &self.partition {
             if !left.iter().any(|l| l.topic == *topic && l.partition == *number) {
                 let message = format!("there is no replica of {topic}/{number} on this disk");
-                return Err(Fail::new(message, "see what there is without --partition"));
+                return Err(Fail::new(message, "run without --partition to list the replicas"));
             }
         }
         tell(&left, self.unclean, out)
@@ -125,7 +125,7 @@ fn tell(left: &[Left], acted: bool, out: &mut Out) -> Result {
         None => String::new(),
     };
     let row = |l: &Left| {
-        let state = if l.recovered { "alone now" } else { "" };
+        let state = if l.recovered { "recovered" } else { "" };
         let (voters, end, committed) = (l.voters.to_string(), l.end.to_string(), l.committed.to_string());
         vec![l.topic.clone(), l.partition.to_string(), voters, end, committed, newest(l.newest_ms), state.to_owned()]
     };
@@ -134,12 +134,12 @@ fn tell(left: &[Left], acted: bool, out: &mut Out) -> Result {
     let recovered = left.iter().filter(|l| l.recovered).count();
     if acted {
         return out.line(format!(
-            "{recovered} replica(s) are the only ones of their groups now. The lost ones must never come back: take their nodes out \
-             (`millpond node decommission ID`) once this node serves"
+            "{recovered} replica(s) are now the only members of their groups. The lost replicas must never return: remove their nodes \
+             (`millpond node decommission ID`) once this node is running"
         ));
     }
     out.line(
-        "nothing was changed. With --unclean a partition goes on with what is listed here: records behind its END, younger than its NEWEST RECORD, \
+        "nothing was changed. With --unclean a partition continues from the replica listed here: records after its END, newer than its NEWEST RECORD, \
          are lost if only the lost replicas have them",
     )
 }

@@ -124,7 +124,7 @@ fn password_of(user: &str, file: Option<&Path>) -> Result<String> {
     }
     if file.is_none() && !std::io::stdin().is_terminal() {
         let advice = "set MILLPOND_PASSWORD, or give --login-password-file";
-        return Err(Fail::usage(format!("there is no password of {user}"), advice));
+        return Err(Fail::usage(format!("no password given for {user}"), advice));
     }
     let line = password::read(file, "--login-password-file", &format!("Password of {user}: "))?;
     String::from_utf8(line).map_err(|_| Fail::usage("the password is not UTF-8", "give another one to `millpond user create`"))

@@ -360,26 +360,26 @@ impl Serve {
         check_range("num-partitions", settings.topics.partitions, PARTITIONS_PER_TOPIC_MAX)?;
         check_range("default-replication-factor", settings.topics.replication.unwrap_or(1), REPLICATION_MAX)?;
         if settings.replace.is_some() && settings.join.is_empty() {
-            return Err(Fail::usage("there is no cluster to replace a node of", "give --join HOST:PORT as well, some of its nodes"));
+            return Err(Fail::usage("--replace requires a cluster to join", "also give --join HOST:PORT with some of the cluster's nodes"));
         }
         if settings.authenticate && settings.tls.is_none() && !settings.join.is_empty() {
             return Err(Fail::usage(
-                "nodes show who they are by certificates, and there are none",
-                "give --tls-cert, --tls-key and --tls-node-ca as well, such as `millpond certificate` makes",
+                "--authenticate in a cluster requires TLS: nodes authenticate with certificates",
+                "also give --tls-cert, --tls-key and --tls-node-ca; `millpond certificate` creates the files",
             ));
         }
         if !settings.join.is_empty() && settings.tls.as_ref().is_some_and(|tls| tls.node_ca.is_none()) {
             return Err(Fail::usage(
-                "nodes of a cluster with TLS know each other by their certificates",
-                "give --tls-node-ca FILE as well, the authority that has signed those of all nodes",
+                "a cluster with TLS needs a node CA to verify the nodes' certificates",
+                "also give --tls-node-ca FILE, the CA that signed all node certificates",
             ));
         }
         let open = [Some(settings.listen), settings.http].into_iter().flatten().find(|at| !at.ip().is_loopback());
         let is_safe = settings.tls.as_ref().is_some_and(|tls| !tls.optional) && settings.authenticate;
         if let Some(at) = open.filter(|_| !insecure && !is_safe) {
             return Err(Fail::usage(
-                format!("{at} can be reached from other machines, which may read along, or do anything"),
-                "give --tls-cert, --tls-key and --authenticate, or --insecure if the network keeps strangers out",
+                format!("{at} is reachable from other machines, but TLS and authentication are not both enforced"),
+                "give --tls-cert, --tls-key and --authenticate, or --insecure if the network is trusted",
             ));
         }
         Ok(settings)
@@ -413,7 +413,7 @@ fn tls(
         (None, None) if node_ca.is_none() && client_ca.is_none() && !optional => Ok(None),
         _ => Err(Fail::usage(
             "TLS needs a certificate and its key",
-            "give --tls-cert FILE and --tls-key FILE, such as `millpond certificate` makes",
+            "give --tls-cert FILE and --tls-key FILE; `millpond certificate` creates them",
         )),
     }
 }

@@ -158,7 +158,7 @@ async fn lines_are_read_as_they_are() {
     assert_eq!(lines(text.as_bytes()).await.expect("read"), many);
     let packed = zstd::encode_all(text.as_bytes(), 1).expect("packed");
     assert_eq!(lines(&packed).await.expect("read"), many, "zstd is recognised");
-    lines(&packed[..packed.len() / 2]).await.expect_err("half a file is no file");
+    lines(&packed[..packed.len() / 2]).await.expect_err("truncated file");
     let gzip = |text: &str| {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).expect("memory can be written")

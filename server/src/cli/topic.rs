@@ -303,7 +303,7 @@ impl Alter {
             ..AlterTopic::default()
         };
         let (topic, changed) = remote.alter_topic(request).await?;
-        let text = format!("{} {}", topic.name, if changed { "changed" } else { "is unchanged: it was like this before" });
+        let text = format!("{} {}", topic.name, if changed { "changed" } else { "is unchanged: it already has this configuration" });
         out.either(&json!({ "topic": to_json(&topic, &[]), "changed": changed }), text)
     }
 }
@@ -380,7 +380,7 @@ fn confirm(yes: bool, question: &str) -> Result {
     }
     let mut stderr = io::stderr();
     let asked = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
-    asked.map_err(|e| Fail::io("ask", &e))?;
+    asked.map_err(|e| Fail::io("prompt for confirmation", &e))?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer).map_err(|e| Fail::io("read the answer", &e))?;
     match answer.trim() {

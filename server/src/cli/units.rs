@@ -25,11 +25,11 @@ impl FromStr for Size {
             "mb" => 1e6,
             "gb" => 1e9,
             "tb" => 1e12,
-            _ => return Err(format!("`{unit}` is no unit of size: use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB")),
+            _ => return Err(format!("`{unit}` is not a size unit: use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB")),
         };
         let bytes = positive(number)? * factor;
         if bytes >= u64::MAX as f64 {
-            return Err(format!("{text} is more than fits"));
+            return Err(format!("{text} is too large"));
         }
         Ok(Self(bytes as u64))
     }
@@ -66,7 +66,7 @@ impl FromStr for Rate {
         };
         match rate {
             Self::Bytes(n) | Self::Records(n) if n > 0.0 => Ok(rate),
-            _ => Err("a rate of nothing never ends".into()),
+            _ => Err("the rate must be greater than zero".into()),
         }
     }
 }

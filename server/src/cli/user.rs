@@ -83,7 +83,7 @@ impl User {
 impl Create {
     async fn run(self, global: &Global, out: &mut Out) -> Result {
         let password = password::read(self.password_file.as_deref(), "--password-file", "Password: ")?;
-        let iterations = NonZeroU32::new(self.iterations).ok_or_else(|| Fail::usage("no iterations", "ask for some"))?;
+        let iterations = NonZeroU32::new(self.iterations).ok_or_else(|| Fail::usage("the iteration count is zero", "give a positive --iterations"))?;
         let mut mechanisms: Vec<Mechanism> = self.mechanism.into_iter().map(Named::mechanism).collect();
         if mechanisms.is_empty() {
             mechanisms = Mechanism::ALL.to_vec();

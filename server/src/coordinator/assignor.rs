@@ -189,7 +189,7 @@ impl<'a> Board<'a> {
             .map(|slot| slot.1)
             .or_else(|| self.gained[from].get(&topic).and_then(BTreeSet::last).copied())
             .or_else(|| self.owned[from].get(&topic).and_then(BTreeSet::last).copied())
-            .expect("the way was found over a topic of which the member owns something");
+            .expect("the path only uses topics of which the member owns a partition");
         let slot = (topic, partition);
         self.take(from, slot);
         self.give(to, slot);

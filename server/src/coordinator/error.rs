@@ -14,7 +14,7 @@ pub enum Refused {
         member: String,
     },
     /// The request's member epoch is stale or was never issued.
-    #[error("member {member} of group {group} has epoch {has}, and {said} came")]
+    #[error("member {member} of group {group} has epoch {has}, but the request has epoch {said}")]
     FencedMember {
         /// Consumer group.
         group: String,
@@ -26,7 +26,7 @@ pub enum Refused {
         said: i64,
     },
     /// A newer commit of the same member came first.
-    #[error("a newer position of {topic}-{partition} was committed by this member meanwhile")]
+    #[error("this member has already committed a newer offset for {topic}-{partition}")]
     Overtaken {
         /// Its topic.
         topic: String,
@@ -66,13 +66,13 @@ pub enum Refused {
         members: usize,
     },
     /// The group's members use one of Kafka's group protocols.
-    #[error("group {group} has members of one of Kafka's sorts")]
+    #[error("group {group} has members that use a Kafka group protocol")]
     OtherSort {
         /// Consumer group.
         group: String,
     },
     /// A field is invalid.
-    #[error("{what} must be {must}, and is {is}")]
+    #[error("{what} must be {must}, but is {is}")]
     Invalid {
         /// The field.
         what: &'static str,
@@ -82,7 +82,7 @@ pub enum Refused {
         is: String,
     },
     /// A coordinator limit has been reached.
-    #[error("there are {max} {what}, and no more are kept")]
+    #[error("the limit of {max} {what} has been reached")]
     Full {
         /// The kind of object that is limited.
         what: &'static str,
@@ -111,12 +111,12 @@ impl Refused {
     pub fn advice(&self) -> &'static str {
         match self {
             Self::UnknownMember { .. } | Self::FencedMember { .. } => "stop reading what was assigned, and join again with epoch 0",
-            Self::Overtaken { .. } => "the newer position is kept; nothing needs doing",
-            Self::NotAssigned { .. } => "the new owner reads from the last position that was kept; nothing needs doing",
+            Self::Overtaken { .. } => "the newer offset stays committed; no action is needed",
+            Self::NotAssigned { .. } => "the new owner resumes from the last committed offset; no action is needed",
             Self::UnknownPartition { .. } => "fetch metadata; the topic may have been deleted",
-            Self::UnknownGroup { .. } => "list the groups; a group exists while it has members or positions",
+            Self::UnknownGroup { .. } => "list the groups; a group exists while it has members or committed offsets",
             Self::NotEmpty { .. } => "stop its consumers first",
-            Self::OtherSort { .. } => "stop those first, or use another group",
+            Self::OtherSort { .. } => "stop those consumers first, or use another group",
             Self::Invalid { .. } => "correct the request",
             Self::Full { .. } => "delete groups that are no longer needed",
         }

@@ -255,28 +255,28 @@ impl Group {
         let mut held = 0;
         let mut targets = BTreeSet::new();
         for (id, m) in &self.members {
-            assert!(m.seen <= m.epoch, "{id} knows an epoch that nobody gave it");
-            assert!((1..=m.epoch).contains(&m.joined), "{id} was given an epoch when it joined, and none before");
-            assert!(m.assigned.is_subset(&m.may_own), "what {id} was given, it may own");
+            assert!(m.seen <= m.epoch, "{id} acknowledged an epoch that was never issued");
+            assert!((1..=m.epoch).contains(&m.joined), "the join epoch of {id} is between 1 and its current epoch");
+            assert!(m.assigned.is_subset(&m.may_own), "{id} may own all its assigned partitions");
             assert!(
                 m.given.iter().all(|(part, epoch)| m.may_own.contains(part) && *epoch <= m.epoch),
-                "{id} was given it by an epoch of its own"
+                "the assignment epochs of {id} cover only owned partitions and do not exceed its epoch"
             );
-            assert!(m.assigned.is_subset(&m.target) || self.state() == "reconciling", "{id} must give something up");
+            assert!(m.assigned.is_subset(&m.target) || self.state() == "reconciling", "{id} has a pending revocation in a stable group");
             held += m.may_own.len();
             for part in &m.may_own {
                 assert_eq!(self.holder.get(part), Some(id), "{part} has one possible owner");
             }
             for part in &m.target {
-                assert!(targets.insert(part.clone()), "{part} is meant for one member");
+                assert!(targets.insert(part.clone()), "{part} is in the target of only one member");
                 assert!(m.topics.contains(&part.topic), "{part} is subscribed to by {id}");
                 assert!(topics.get(&part.topic).is_some_and(|n| part.partition < *n), "{part} exists");
             }
         }
-        assert_eq!(held, self.holder.len(), "nothing is held by a member that is gone");
+        assert_eq!(held, self.holder.len(), "no partition is owned by a removed member");
         let wanted: BTreeSet<&Arc<str>> = self.members.values().flat_map(|m| &m.topics).collect();
         let all: u32 = wanted.iter().filter_map(|t| topics.get(*t)).sum();
-        assert_eq!(targets.len(), all as usize, "every partition that is subscribed to is meant for somebody");
+        assert_eq!(targets.len(), all as usize, "every subscribed partition is in a member's target");
     }
 }
 

@@ -64,7 +64,7 @@ impl Coordinator {
             return Err(Refused::Invalid { what: "session_timeout_ms", must, is: timeout.to_string() });
         }
         if request.member_epoch < 0 {
-            let must = "0, -1 or an epoch that was given".into();
+            let must = "0, -1 or an assigned epoch".into();
             return Err(Refused::Invalid { what: "member_epoch", must, is: request.member_epoch.to_string() });
         }
         for topic in &request.topics {

@@ -232,7 +232,7 @@ impl Coordinator {
     }
 
     fn full_of_bytes(&self) -> Full {
-        Full { what: "bytes of members and positions", max: self.bytes_max.unwrap_or(usize::MAX) }
+        Full { what: "bytes for members and committed offsets", max: self.bytes_max.unwrap_or(usize::MAX) }
     }
 
     /// Sets the current topics, excluding internal ones, and returns tombstones for the offsets of deleted topics.
@@ -301,33 +301,33 @@ impl Coordinator {
     /// Panics if an invariant is broken; run after every step in tests and simulation.
     pub fn check(&self) {
         for (name, group) in &self.groups {
-            assert!(!group.members.is_empty(), "{name} has members, or is not kept");
+            assert!(!group.members.is_empty(), "empty group {name} was not removed");
             group.check(&self.counts);
-            assert!(group.members.values().all(|m| m.epoch <= self.epochs_given), "{name}: an epoch that was not given");
+            assert!(group.members.values().all(|m| m.epoch <= self.epochs_given), "{name}: a member has an epoch that was never issued");
         }
         for (name, group) in &self.classic {
-            assert!(!group.is_over(), "{name} has members, or is not kept");
-            assert!(!self.groups.contains_key(name), "{name} is of one sort");
+            assert!(!group.is_over(), "empty group {name} was not removed");
+            assert!(!self.groups.contains_key(name), "{name} has more than one group type");
             group.check();
         }
         for (name, group) in &self.consumer {
-            assert!(!group.members.is_empty(), "{name} has members, or is not kept");
-            assert!(!self.groups.contains_key(name) && !self.classic.contains_key(name), "{name} is of one sort");
+            assert!(!group.members.is_empty(), "empty group {name} was not removed");
+            assert!(!self.groups.contains_key(name) && !self.classic.contains_key(name), "{name} has more than one group type");
             group.check(&self.topics);
         }
         let positions = self.positions.values().flat_map(BTreeMap::values).map(|value| position_bytes(value));
         let pending = self.pending.values().flat_map(BTreeMap::values).map(|pending| position_bytes(&pending.value));
-        assert_eq!(positions.chain(pending).sum::<usize>(), self.positions_bytes, "bytes of positions are counted");
-        assert!(self.positions.values().all(|p| !p.is_empty()), "a group without positions is not kept among them");
+        assert_eq!(positions.chain(pending).sum::<usize>(), self.positions_bytes, "the memory accounting of offsets is exact");
+        assert!(self.positions.values().all(|p| !p.is_empty()), "empty offset maps are removed");
     }
 
     /// Checks that a member can be added to a group of size `members`, or to a new group if `None`.
     fn check_room(&self, members: Option<usize>) -> Result<(), Full> {
-        let is = |what, max| Err(Full { what, max });
+        let full = |what, max| Err(Full { what, max });
         match members {
-            None if self.groups_with_members() >= GROUPS_MAX => is("groups", GROUPS_MAX),
-            Some(members) if members >= MEMBERS_PER_GROUP_MAX => is("members of a group", MEMBERS_PER_GROUP_MAX),
-            _ if self.members() >= MEMBERS_MAX => is("members", MEMBERS_MAX),
+            None if self.groups_with_members() >= GROUPS_MAX => full("groups", GROUPS_MAX),
+            Some(members) if members >= MEMBERS_PER_GROUP_MAX => full("members of a group", MEMBERS_PER_GROUP_MAX),
+            _ if self.members() >= MEMBERS_MAX => full("members", MEMBERS_MAX),
             _ => Ok(()),
         }
     }

@@ -41,7 +41,7 @@ fn is_readable(offset: u64) -> bool {
 }
 
 /// A validated commit: the records to write and the reply to send once they are synced.
-#[must_use = "a commit is kept only when its records are synced and applied"]
+#[must_use = "a commit takes effect only when its records are synced and applied"]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Commit {
     /// Records to append as one batch. Empty if every offset was rejected.
@@ -55,7 +55,7 @@ impl Coordinator {
     pub fn commit(&self, now_ms: i64, request: &CommitOffsets) -> Result<Commit, Refused> {
         check_name("the group", &request.group)?;
         let metadata: usize = request.positions.iter().map(|p| p.metadata.len()).sum();
-        at_most("positions in a commit", request.positions.len(), POSITIONS_PER_COMMIT_MAX)?;
+        at_most("offsets in a commit", request.positions.len(), POSITIONS_PER_COMMIT_MAX)?;
         at_most("bytes of metadata in a commit", metadata, METADATA_PER_COMMIT_BYTES_MAX)?;
         if let Some(position) = request.positions.iter().find(|position| !is_readable(position.offset)) {
             return Err(Refused::Invalid { what: "an offset", must: format!("at most {}", i64::MAX), is: position.offset.to_string() });

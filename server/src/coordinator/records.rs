@@ -3,27 +3,27 @@
 //! There is one record per committed offset, non-empty classic group, KIP-848 group, KIP-848 member, transactional id and pending transactional offset. A usage record per group tracks whether it has members.
 //!
 //! ```text
-//!   a position
+//!   a committed offset
 //!   key    | version 1 (a byte) | prost Key   {group, topic, partition}   |
 //!   value  | version 1 (a byte) | prost Value {offset, metadata, topic_id, committer, sequence, leader_epoch, committed_ms, expires_ms} |
 //!   a classic group
 //!   key    | version 2 (a byte) | prost GroupKey {group}   |
-//!   value  | version 1 (a byte) | prost StoredGroup {generation, kind, way of sharing out, leader, members with their parts} |
-//!   a group of the newer sort
+//!   value  | version 1 (a byte) | prost StoredGroup {generation, protocol type, protocol, leader, members} |
+//!   a KIP-848 group
 //!   key    | version 3 (a byte) | prost GroupKey {group}   |
 //!   value  | version 1 (a byte) | prost StoredEpoch {epoch} |
-//!   a member of one
+//!   a KIP-848 member
 //!   key    | version 4 (a byte) | prost MemberKey {group, member}   |
-//!   value  | version 1 (a byte) | prost StoredMember {what it says of itself, its epoch, what it owns, what it is meant to own} |
+//!   value  | version 1 (a byte) | prost StoredMember {metadata, epoch, assignment, target} |
 //!   a transactional id
 //!   key    | version 5 (a byte) | prost TransactionKey {id}   |
 //!   value  | version 1 (a byte) | prost StoredTransaction {producer, epochs, timeout, state, number, partitions, groups} |
-//!   a position that waits
+//!   a pending transactional offset
 //!   key    | version 6 (a byte) | prost PendingKey {group, topic, partition, producer_id}   |
-//!   value  | version 1 (a byte) | prost Pending {position, number} |
-//!   the use of a group
+//!   value  | version 1 (a byte) | prost Pending {value, number} |
+//!   group usage
 //!   key    | version 7 (a byte) | prost GroupKey {group}   |
-//!   value  | version 1 (a byte) | prost StoredUsage {since when it has no members} |
+//!   value  | version 1 (a byte) | prost StoredUsage {empty_since_ms} |
 //! ```
 //!
 //! The value contains the topic id, so that an offset never carries over to a recreated topic. `committer` and `sequence` are set for non-member commits, so that a delayed older commit from the same client is detected even after a failover.
@@ -223,7 +223,7 @@ fn versioned(version: u8, message: &impl Message) -> Bytes {
 fn parse<M: Message + Default>(key: &[u8], version: u8, bytes: &[u8]) -> Result<M, BadRecord> {
     match bytes.split_first() {
         Some((v, message)) if *v == version => M::decode(message).map_err(|e| BadRecord::new(OFFSETS, key, e.to_string())),
-        Some((v, _)) => Err(BadRecord::new(OFFSETS, key, format!("it has version {v}, and only {version} is known here"))),
-        None => Err(BadRecord::new(OFFSETS, key, "it is empty")),
+        Some((v, _)) => Err(BadRecord::new(OFFSETS, key, format!("unsupported record version {v}, expected {version}"))),
+        None => Err(BadRecord::new(OFFSETS, key, "empty key or value")),
     }
 }

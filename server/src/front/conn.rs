@@ -313,7 +313,7 @@ impl<R: Rt> Conn<R> {
 
     fn add_cost(&self, bytes: isize) {
         for account in [&self.cost, &self.queued.bytes] {
-            account.set(account.get().checked_add_signed(bytes).expect("what was added is taken off once"));
+            account.set(account.get().checked_add_signed(bytes).expect("each queued cost is released exactly once"));
         }
     }
 

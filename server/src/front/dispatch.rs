@@ -79,30 +79,30 @@ pub(super) fn parts(mut meta: &[u8]) -> usize {
 /// Handles one frame that arrived in a receive buffer of `buffer_bytes` bytes.
 pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, frame: Frame, now: Nanos, buffer_bytes: usize) -> Flow {
     if frame.flags != Flags::REQUEST {
-        return refuse(&frame, &bad_request("a reply, where only requests are taken"));
+        return refuse(&frame, &bad_request("expected a request, received a reply"));
     }
     if frame.meta.len() > META_BYTES_MAX {
-        let message = format!("a message of {} bytes, at most {META_BYTES_MAX} are taken", frame.meta.len());
-        return refuse(&frame, &Failure::new(Code::TooLarge, message, "ask for less at a time"));
+        let message = format!("a message of {} bytes, at most {META_BYTES_MAX} are allowed", frame.meta.len());
+        return refuse(&frame, &Failure::new(Code::TooLarge, message, "send smaller requests"));
     }
     let parts = parts(&frame.meta);
     if parts > PARTS_MAX {
-        let message = format!("a message of {parts} parts, at most {PARTS_MAX} are taken");
-        return refuse(&frame, &Failure::new(Code::TooLarge, message, "ask for less at a time"));
+        let message = format!("a message of {parts} parts, at most {PARTS_MAX} are allowed");
+        return refuse(&frame, &Failure::new(Code::TooLarge, message, "send smaller requests"));
     }
     match frame.kind {
         Kind::Hello => return hello(front, conn, &frame, now),
         _ if !conn.greeted.get() => return refuse(&frame, &bad_request("the first request of a connection must be a Hello")),
         Kind::Login => return log_in(front, conn, &frame, now).await,
         _ if front.is_stranger(conn) => {
-            let message = "the server wants to know its clients, and this one has not shown who it is";
+            let message = "authentication is required, and this client is not authenticated";
             return refuse(
                 &frame,
-                &Failure::new(Code::Unauthenticated, message, "log in as a user (--username), or show a node's certificate"),
+                &Failure::new(Code::Unauthenticated, message, "log in as a user (--username), or present a node certificate"),
             );
         }
         kind if kind.is_for_nodes() && !may_be_node(front, conn) => {
-            let message = format!("a {kind:?} request is for nodes among themselves, and this connection has not shown that it is one");
+            let message = format!("a {kind:?} request is only allowed between nodes, and this connection is not authenticated as a node");
             fail(front, conn, &frame, now, &Failure::new(Code::BadRequest, message, NO_NODE));
         }
         // Produce is exempt: a node that is catching up still accepts batches for partitions it leads.
@@ -163,14 +163,14 @@ fn hello<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> 
         return refuse(frame, &Failure::new(Code::UnsupportedVersion, message, "use a client of this server's version"));
     }
     if hello.client_id.len() > CLIENT_ID_BYTES_MAX {
-        let message = format!("a client id of {} bytes, at most {CLIENT_ID_BYTES_MAX} are taken", hello.client_id.len());
+        let message = format!("a client id of {} bytes, at most {CLIENT_ID_BYTES_MAX} are allowed", hello.client_id.len());
         return refuse(frame, &Failure::new(Code::InvalidArgument, message, "choose a shorter one"));
     }
     if hello.from_node != 0 && !may_be_node(front, conn) {
-        let message = format!("whoever says that it is node {} has not shown a certificate of one", hello.from_node);
+        let message = format!("the peer claims to be node {} but presented no node certificate", hello.from_node);
         return refuse(frame, &Failure::new(Code::BadRequest, message, NO_NODE));
     }
-    tracing::debug!(peer = %conn.peer, client = hello.client_id, software = hello.software, "a client said hello");
+    tracing::debug!(peer = %conn.peer, client = hello.client_id, software = hello.software, "client handshake");
     *conn.client_id.borrow_mut() = Rc::from(hello.client_id.as_str());
     conn.greeted.set(true);
     conn.from_node.set(hello.from_node);
@@ -201,16 +201,16 @@ async fn log_in<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nan
     if !mechanism.is_empty() && (mechanism == login::PLAIN || !login::choose(conn, &mechanism)) {
         let mechanism: String = mechanism.chars().take(64).collect();
         let failure =
-            Failure::new(Code::Unauthenticated, format!("{mechanism} is not taken here"), "log in by SCRAM-SHA-512 or SCRAM-SHA-256");
+            Failure::new(Code::Unauthenticated, format!("mechanism {mechanism} is not supported here"), "log in by SCRAM-SHA-512 or SCRAM-SHA-256");
         return refuse(frame, &failure);
     }
     match login::say(front, conn, &message).await {
-        Ok(said) => {
-            let reply = encode(Kind::Login, Flags::REPLY, frame.correlation, &LoginReply { message: said.into() }, 0);
+        Ok(response) => {
+            let reply = encode(Kind::Login, Flags::REPLY, frame.correlation, &LoginReply { message: response.into() }, 0);
             conn.push(Answer::Ready { kind: Kind::Login.into(), began: now, frame: reply });
             Flow::Go
         }
-        Err(Failed::OutOfTurn) => refuse(frame, &bad_request("a login begins with its mechanism, and has an end")),
+        Err(Failed::OutOfTurn) => refuse(frame, &bad_request("unexpected login message: no authentication exchange is in progress")),
         Err(Failed::Refused(refused)) => {
             let advice = "give the name and the password of a user; `millpond user list` names them";
             refuse(frame, &Failure::new(Code::Unauthenticated, format!("authentication failed: {refused}"), advice))
@@ -223,13 +223,13 @@ async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Fra
         Ok(message) => message,
         Err(error) => return fail(front, conn, &frame, now, &bad_request(error.to_string())),
     };
-    let said: u64 = message.batches.iter().map(|b| u64::from(b.len)).sum();
-    if said != frame.payload.len() as u64 {
-        let failure = bad_request(format!("batches of {said} bytes are announced, {} bytes came", frame.payload.len()));
+    let declared: u64 = message.batches.iter().map(|b| u64::from(b.len)).sum();
+    if declared != frame.payload.len() as u64 {
+        let failure = bad_request(format!("batches of {declared} bytes are announced, {} bytes came", frame.payload.len()));
         return fail(front, conn, &frame, now, &failure);
     }
     if message.batches.len() > BATCHES_MAX {
-        let message = format!("{} batches in one request, at most {BATCHES_MAX} are taken", message.batches.len());
+        let message = format!("{} batches in one request, at most {BATCHES_MAX} are allowed", message.batches.len());
         return fail(front, conn, &frame, now, &Failure::new(Code::TooLarge, message, "send them in several requests"));
     }
     let Ok(acks) = Acks::try_from(message.acks) else {
@@ -239,7 +239,7 @@ async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Fra
         return fail(front, conn, &frame, now, &failure);
     }
     let core = &front.core;
-    let throttle_ms = front.charge(conn, now, Direction::Produce, said);
+    let throttle_ms = front.charge(conn, now, Direction::Produce, declared);
     let held = if message.batches.len() > BATCHES_FEW {
         conn.wait_room(now, Conn::defers_nothing).await;
         Some(front.long.take(message.batches.len() * OUTCOME_BYTES).await)

@@ -107,8 +107,8 @@ mod tests {
 
     fn taken(polled: Poll<InLane>) -> InLane {
         match polled {
-            Poll::Ready(lane) => lane,
-            Poll::Pending => panic!("there is room"),
+            Poll::Ready(permit) => permit,
+            Poll::Pending => panic!("memory is available"),
         }
     }
 

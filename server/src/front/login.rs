@@ -1,7 +1,7 @@
 //! SASL authentication for both protocols: SCRAM, or PLAIN on encrypted Kafka connections.
 //!
 //! ```text
-//!   Nobody ──choose──▶ Chosen ──say──▶ Challenged ──say──▶ Done       Refused: not again on this connection
+//!   Initial ──choose──▶ Chosen ──advance──▶ Challenged ──advance──▶ Done     Refused is final
 //! ```
 //!
 //! With `--authenticate`, no other request is served before authentication completes.
@@ -95,13 +95,13 @@ pub(super) async fn say<R: Rt>(front: &Front<R>, conn: &Conn<R>, message: &[u8])
             Ok(said)
         }
         Ok(Step::Known(user, said)) => {
-            tracing::debug!(peer = %conn.peer, user, "a client has shown who it is");
+            tracing::debug!(peer = %conn.peer, user, "client authenticated");
             conn.know(&user);
             Ok(said)
         }
         Err(refused) => {
             front.core.counters.borrow_mut().logins_refused += 1;
-            tracing::info!(peer = %conn.peer, client = &*conn.client(), %refused, "a client has not shown who it is");
+            tracing::info!(peer = %conn.peer, client = &*conn.client(), %refused, "client authentication failed");
             Err(refused.into())
         }
     }
@@ -133,7 +133,7 @@ async fn plain<R: Rt>(front: &Front<R>, message: &[u8]) -> Result<String, Refuse
     let text = std::str::from_utf8(message).map_err(|_| Refused::Malformed("it is not UTF-8"))?;
     let mut parts = text.split('\0');
     let (Some(acts_for), Some(user), Some(password), None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
-        return Err(Refused::Malformed("it is not three texts with a zero byte between"));
+        return Err(Refused::Malformed("expected three fields separated by zero bytes"));
     };
     if !acts_for.is_empty() && acts_for != user {
         return Err(Refused::OtherUser);

@@ -3,7 +3,7 @@
 //! A connection is two tasks and a queue between them:
 //!
 //! ```text
-//!   socket -> reader: frames -> appends at once -> queue of answers, in order -> writer: waits, executes, sends many at once -> socket
+//!   socket -> reader (parse, append) -> response queue -> writer (wait, execute, send) -> socket
 //! ```
 //!
 //! The reader parses all frames of a read and appends produced batches, without a task per request. The writer waits for the head of the queue (a sync, another core), executes deferred requests (everything except produce) and sends all ready responses in one vectored write.
@@ -162,7 +162,7 @@ impl<R: Rt> Front<R> {
         let peer = socket.peer();
         if self.conns.borrow().len() >= self.connections_max && !self.close_oldest_unauthenticated() {
             self.core.counters.borrow_mut().connections_refused += 1;
-            let message = format!("this core has its {} connections", self.connections_max);
+            let message = format!("this core has reached its limit of {} connections", self.connections_max);
             let failure = Failure::new(Code::Overloaded, message, "close some, connect to another core, or give the server more --memory")
                 .retry_after(1_000);
             let (read, mut write) = socket.split();
@@ -231,12 +231,12 @@ impl<R: Rt> Front<R> {
                     return Some(socket);
                 }
                 self.core.counters.borrow_mut().logins_refused += 1;
-                tracing::info!(peer = %conn.peer, name = &*name, "a connection is closed: no rule makes a user of the name in its certificate");
+                tracing::info!(peer = %conn.peer, name = &*name, "closing connection: no principal rule matches the name in its certificate");
                 None
             }
             Err(error) => {
                 self.core.counters.borrow_mut().connections_refused += 1;
-                tracing::info!(peer = %conn.peer, %error, "a connection is closed: it does not speak TLS as it should");
+                tracing::info!(peer = %conn.peer, %error, "closing connection: TLS handshake failed");
                 None
             }
         }

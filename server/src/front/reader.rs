@@ -151,7 +151,7 @@ async fn take_frames<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &m
             if may_be_node(front, conn) {
                 return Err(End::Peer(intake.buf.split()));
             }
-            tracing::warn!(peer = %conn.peer, "a connection is closed: it speaks as a node and has not shown a certificate of one");
+            tracing::warn!(peer = %conn.peer, "closing connection: Raft link without a node certificate");
             return Err(End::Ended);
         }
         if intake.speaks.is_none() {
@@ -178,7 +178,7 @@ async fn take_frames<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &m
                     return Ok(());
                 }
                 Err(error) => {
-                    tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "a connection is closed: it does not speak Kafka's protocol as it should");
+                    tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "closing connection: invalid Kafka request");
                     return Err(End::Ended);
                 }
             }
@@ -200,7 +200,7 @@ async fn take_frames<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &m
                 }
             }
             Err(error) => {
-                tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "a connection is closed: it does not speak our protocol");
+                tracing::info!(peer = %conn.peer, client = &*conn.client(), %error, "closing connection: invalid native protocol frame");
                 return Err(End::Refused(Box::new((Kind::Unknown, refusal(&intake.buf, &error)))));
             }
         }

@@ -146,7 +146,7 @@ fn seen<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, kind: Kind, frame: Frame) -> 
             front.withhold(conn, (Operation::Describe, ResourceType::Topic), &mut found.positions, |position| &position.topic);
             reply(kind, Ok(found))
         }
-        Err(error) => Reply::Failure(Failure::new(Code::Internal, format!("the node that was asked is not understood: {error}"), "retry")),
+        Err(error) => Reply::Failure(Failure::new(Code::Internal, format!("invalid response to a forwarded request: {error}"), "retry")),
     }
 }
 
@@ -194,7 +194,7 @@ async fn try_carry_out<R: Rt>(
             reply(kind, Ok(Done {}))
         }
         Kind::JoinTransaction | Kind::EndTransaction | Kind::DisownTransaction | Kind::WhoLeads if conn.from_node.get() == 0 => {
-            let message = format!("a {kind:?} request is for nodes among themselves");
+            let message = format!("a {kind:?} request is only allowed between nodes");
             return Err(Failure::new(Code::BadRequest, message, "use transactions as a client of Kafka, and ask for metadata"));
         }
         Kind::WhoLeads => reply(kind, Ok(core.who_leads(decode(kind, meta)?))),
@@ -313,8 +313,8 @@ pub(super) async fn look_elsewhere<R: Rt>(front: Here<'_, R>) {
 
 async fn metadata<R: Rt>(front: Here<'_, R>, conn: &Conn<R>, request: &Metadata) -> Result<MetadataReply, Failure> {
     if request.topics.len() > NAMES_MAX {
-        let message = format!("{} topics are asked for by name, at most {NAMES_MAX} may be", request.topics.len());
-        return Err(Failure::new(Code::InvalidArgument, message, "ask for all of them, by no name"));
+        let message = format!("{} topics are requested by name, at most {NAMES_MAX} are allowed", request.topics.len());
+        return Err(Failure::new(Code::InvalidArgument, message, "request all topics with an empty list"));
     }
     let core = &front.core;
     let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);

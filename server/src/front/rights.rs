@@ -118,8 +118,8 @@ pub(super) fn check_fetch<R: Rt>(conn: &Conn<R>, request: &Fetch) -> Result<(), 
 
 fn forbidden(operation: Operation, resource: ResourceType, name: &str) -> Failure {
     let name: String = name.chars().take(250).collect();
-    let message = format!("this client may not do `{}` to {} `{name}`", operation.name(), resource.name());
-    Failure::new(Code::Forbidden, message, "have an ACL added that lets it (kafka-acls.sh), or ask as another user")
+    let message = format!("this client is not authorized for `{}` on {} `{name}`", operation.name(), resource.name());
+    Failure::new(Code::Forbidden, message, "add an ACL that allows it (kafka-acls.sh), or connect as another user")
 }
 
 /// Authorizes a native request as a whole. Listings filter their results instead. The match is exhaustive, so every new kind must state its permissions.

@@ -31,7 +31,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 pub(super) fn start<R: Rt>(front: &Rc<Front<R>>) {
     let here = Rc::downgrade(front);
     let rt = front.core.rt.clone();
-    front.core.rt.spawn("sweep", Share::Serve, async move {
+    front.core.rt.spawn("connection timeouts", Share::Serve, async move {
         loop {
             let Some(front) = here.upgrade() else { return };
             let pressed = Pressed::of(&front);
@@ -71,7 +71,7 @@ fn sweep<R: Rt>(front: &Front<R>, now: Nanos, pressed: Pressed) {
     // A connection that was closed may still wait for a request.
     for conn in conns.values().filter(|conn| !conn.dead.get()) {
         if let Some(why) = overdue(conn, now, front.is_stranger(conn)).or_else(|| in_the_way(conn, now, pressed)) {
-            tracing::info!(peer = %conn.peer, client = &*conn.client(), why, "a connection is closed");
+            tracing::info!(peer = %conn.peer, client = &*conn.client(), why, "closing connection");
             front.core.counters.borrow_mut().connections_refused += 1;
             conn.kill();
         } else if conn.roomy.get() && since(conn.receiving.get(), now) > idle_after {
@@ -91,22 +91,22 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, is_stranger: bool) -> Option<&'sta
     let receiving = since(conn.receiving.get(), now);
     if since(conn.opened, now) > HELLO_WITHIN {
         if !conn.greeted.get() {
-            return Some("it did not say hello");
+            return Some("handshake timed out");
         }
         if is_stranger {
-            return Some("it did not show who it is");
+            return Some("authentication timed out");
         }
     }
     // Time in which the server did not read, for lack of capacity, does not count against the client.
     if began != 0 && receiving > FRAME_WITHIN {
-        return Some("half a frame came, and then nothing");
+        return Some("timed out in the middle of a frame");
     }
     let whole_within = FRAME_WITHIN + Duration::from_secs(len as u64 / FRAME_BYTES_PER_SECOND);
     if receiving > Duration::ZERO && since(began, now) > whole_within {
-        return Some("a frame came too slowly");
+        return Some("a frame arrived too slowly");
     }
     if since(conn.sending.get(), now) > SEND_WITHIN {
-        return Some("it does not take its answers");
+        return Some("the client is not reading its responses");
     }
     None
 }
@@ -117,18 +117,18 @@ fn in_the_way<R: Rt>(conn: &Conn<R>, now: Nanos, pressed: Pressed) -> Option<&'s
         let (began, len) = conn.partial.get();
         let receiving = since(conn.receiving.get(), now);
         if began != 0 && receiving > PRESSED_WITHIN {
-            return Some("half a frame came and then nothing, and memory for frames is short");
+            return Some("timed out in the middle of a frame while receive memory is low");
         }
         let whole_within = PRESSED_WITHIN + Duration::from_secs(len as u64 / PRESSED_BYTES_PER_SECOND);
         if receiving > Duration::ZERO && since(began, now) > whole_within {
-            return Some("a frame came too slowly, and memory for frames is short");
+            return Some("a frame arrived too slowly while receive memory is low");
         }
         if since(conn.blocked.get(), now) > PRESSED_BLOCKED_WITHIN {
-            return Some("its requests wait for long, and memory for frames is short");
+            return Some("blocked on queued requests while receive memory is low");
         }
     }
     if pressed.leaving && since(conn.sending.get(), now) > PRESSED_WITHIN {
-        return Some("it does not take its answers, and memory for answers is short");
+        return Some("the client is not reading its responses while response memory is low");
     }
     None
 }

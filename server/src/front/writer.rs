@@ -129,10 +129,10 @@ async fn write<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, writer: &mut Wri
             if std::mem::replace(share, wanted) != wanted {
                 return Ok(Done::HandOver);
             }
-            let rest = std::mem::take(&mut out.hurried);
+            let back_off = std::mem::take(&mut out.hurried);
             out.replay = false;
             unless_killed(conn, send(front, conn, socket, out)).await?.map_err(Ended::Broken)?;
-            if rest && !front.core.stopping.get() {
+            if back_off && !front.core.stopping.get() {
                 unless_killed(conn, front.core.rt.sleep(REST)).await?;
             }
             continue;
@@ -228,7 +228,7 @@ fn put_ready<R: Rt>(front: &Front<R>, answer: Answer<R>, out: &mut Outbox) {
             out.memory.extend(held);
             out.answered.push((kind, began));
         }
-        Answer::Deferred { .. } => unreachable!("a deferred request is carried out before it is answered"),
+        Answer::Deferred { .. } => unreachable!("a deferred request is executed before its response is encoded"),
     }
 }
 
@@ -239,7 +239,7 @@ fn put_reply<R: Rt>(front: &Front<R>, (kind, correlation, began): (Kind, u64, Na
         Reply::Failure(failure) => {
             front.core.counters.borrow_mut().count_error(failure.code());
             if failure.code() == Code::Internal {
-                tracing::error!(?kind, failure.message, "a request failed by our own fault");
+                tracing::error!(?kind, failure.message, "request failed with an internal error");
             }
             encode_into(&mut out.small, kind, Flags::FAILURE, correlation, &failure, 0);
         }

@@ -129,7 +129,7 @@ impl axum::serve::Listener for Bounded {
                         match opened {
                             Ok((stream, peer)) => Some((Watched::new(stream, silence_max, place), peer)),
                             Err(error) => {
-                                tracing::debug!(%from, %error, "a connection to HTTP is closed: it does not speak TLS as it should");
+                                tracing::debug!(%from, %error, "HTTP connection closed: TLS handshake failed");
                                 None
                             }
                         }

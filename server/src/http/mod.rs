@@ -105,8 +105,8 @@ impl<S: Sync> FromRequestParts<S> for Known {
             return Ok(Self);
         }
         let body = json!({
-            "error": format!("{} is for whoever has shown who it is", parts.uri.path()),
-            "hint": "show a certificate that an authority of --tls-client-ca or --tls-node-ca has signed; /livez and /readyz are for everybody",
+            "error": format!("{} requires authentication", parts.uri.path()),
+            "hint": "present a certificate signed by a CA in --tls-client-ca or --tls-node-ca; /livez and /readyz need no authentication",
         });
         Err((StatusCode::FORBIDDEN, Json(body)).into_response())
     }
@@ -133,7 +133,7 @@ async fn version(_: Known, State(node): Node) -> Json<About> {
 
 async fn unknown(uri: Uri) -> Response {
     let body = json!({
-        "error": format!("there is nothing at {}", uri.path()),
+        "error": format!("{} not found", uri.path()),
         "hint": "try /metrics, /livez, /readyz or /version; records and documents are served on the node's other ports",
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

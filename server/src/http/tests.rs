@@ -111,7 +111,7 @@ async fn connection_past_the_limit_evicts_the_oldest() {
     let mut silent = [TcpStream::connect(at).await.expect("it listens"), TcpStream::connect(at).await.expect("it listens")];
     silent[0].write_all(b"GET /livez HT").await.expect("half a request");
     let asked = tokio::time::timeout(Duration::from_secs(20), ask(at, "GET /livez"));
-    assert_eq!(asked.await.expect("it does not wait for the silent ones").0, 200);
+    assert_eq!(asked.await.expect("idle connections do not block the probe").0, 200);
     let mut rest = Vec::new();
     silent[0].read_to_end(&mut rest).await.ok();
     assert!(!String::from_utf8_lossy(&rest).contains("200 OK"));
@@ -204,13 +204,13 @@ async fn metrics_and_version_require_a_certificate() {
             assert_eq!(said(connect(&how, at).await.expect("it is let in"), &format!("GET {page}")).await.0, status, "{page}");
         }
     }
-    let mut strange = connect(&nodes.trusting(Some(Authority::new().sign("ann"))), at).await.expect("its side is done");
-    assert!(strange.read(&mut [0; 1]).await.is_err(), "it is not let in");
+    let mut strange = connect(&nodes.trusting(Some(Authority::new().sign("ann"))), at).await.expect("client side of the handshake completes");
+    assert!(strange.read(&mut [0; 1]).await.is_err(), "untrusted certificate is rejected");
     let mut clear = TcpStream::connect(at).await.expect("it listens");
     clear.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sent");
     let mut heard = Vec::new();
     clear.read_to_end(&mut heard).await.ok();
-    assert!(!heard.starts_with(b"HTTP"), "an alert at the most");
+    assert!(!heard.starts_with(b"HTTP"), "at most a TLS alert");
     stop.send(()).expect("it runs");
     server.await.expect("no panic").expect("no error");
 
@@ -233,7 +233,7 @@ async fn stalled_handshake_is_closed() {
     silent.write_all(&[0x16]).await.expect("a byte of a handshake");
     assert_eq!(silent.read(&mut [0; 1]).await.unwrap_or(0), 0);
     assert!(begun.elapsed() >= silence);
-    let conn = connect(&nodes.trusting(None), at).await.expect("there is room");
+    let conn = connect(&nodes.trusting(None), at).await.expect("a slot is free");
     assert_eq!(said(conn, "GET /metrics").await.0, 200);
     server.abort();
 }

@@ -44,10 +44,10 @@ impl Collector for Cores {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let e = &mut encoder;
         let build = vec![(vec![("version", self.version.clone())], 1)];
-        family(e, "build", "The software that runs, as labels", MetricType::Gauge, build, gauge)?;
-        let help = "1 while the node is ready; /readyz says why it is not";
+        family(e, "build", "Build information, as labels", MetricType::Gauge, build, gauge)?;
+        let help = "1 while the node is ready; /readyz lists the reasons if it is not";
         gauge(e.encode_descriptor("ready", help, None, MetricType::Gauge)?, u64::from(self.ready))?;
-        let help = "Log lines that were dropped, since they came faster than they can be written";
+        let help = "Log lines dropped by the rate limit or because the log queue was full";
         counter(e.encode_descriptor("log_lines_dropped", help, None, MetricType::Counter)?, lines_dropped())?;
         self.core_counters(e)?;
         self.core_gauges(e)?;
@@ -70,11 +70,11 @@ impl Cores {
             ("records_fetched", "Records sent by fetches", |c| c.records_out),
             ("batches_appended", "Batches appended", |c| c.batches_in),
             ("connections_accepted", "Connections accepted", |c| c.connections_accepted),
-            ("logins_refused", "Clients that have not shown who they are, though they tried", |c| c.logins_refused),
+            ("logins_refused", "Failed authentication attempts", |c| c.logins_refused),
             ("connections_refused", "Connections refused or closed for breaking the protocol or a limit", |c| c.connections_refused),
-            ("throttled_milliseconds", "Throttling that quotas gave out", |c| c.throttled_ms),
+            ("throttled_milliseconds", "Throttle time imposed by quotas", |c| c.throttled_ms),
             ("core_busy_nanoseconds", "Time that the core was busy", |c| c.busy_ns),
-            ("metrics_left_out", "Topics and lags that are not told one by one, there being too many", |c| c.topics_left_out),
+            ("metrics_left_out", "Topic and consumer lag series omitted because there are too many", |c| c.topics_left_out),
         ];
         list.iter().try_for_each(|(name, help, of)| self.per_core(e, name, help, MetricType::Counter, *of, counter))
     }
@@ -88,7 +88,7 @@ impl Cores {
             ("partitions", "Partitions that the core owns", |c| c.partitions),
             ("memory_bytes", "Memory that the core accounts for", |c| c.memory_bytes),
             ("memory_limit_bytes", "Memory that the core may use", |c| c.memory_bytes_max),
-            ("tail_bytes", "Unsettled entries and cache in memory", |c| c.tail_bytes),
+            ("tail_bytes", "Unflushed and cached entries in memory", |c| c.tail_bytes),
             ("segment_bytes", "Bytes in segments", |c| c.segment_bytes),
             ("segments", "Segments", |c| c.segments),
             ("uptime_seconds", "Time since the start", |c| c.up_ns / 1_000_000_000),
@@ -98,28 +98,28 @@ impl Cores {
 
     fn journal(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let list: [Column; 6] = [
-            ("journal_syncs", "Flushes that were written and synced", |c| c.journal.syncs),
+            ("journal_syncs", "Journal commits (write and sync)", |c| c.journal.syncs),
             ("journal_entries", "Entries written to the journal", |c| c.journal.entries),
             ("journal_bytes", "Bytes written to the journal, padding included", |c| c.journal.bytes),
-            ("journal_settled_bytes", "Bytes that went on from the journal into segments", |c| c.journal.settled_bytes),
-            ("reads_tail", "Reads answered from memory", |c| c.journal.reads_tail),
-            ("reads_segments", "Reads answered from segments", |c| c.journal.reads_segments),
+            ("journal_settled_bytes", "Bytes flushed from the journal to segments", |c| c.journal.settled_bytes),
+            ("reads_tail", "Reads served from memory", |c| c.journal.reads_tail),
+            ("reads_segments", "Reads served from segments", |c| c.journal.reads_segments),
         ];
         for (name, help, of) in list {
             self.per_core(e, name, help, MetricType::Counter, of, counter)?;
         }
         let list: [Column; 6] = [
-            ("journal_files", "Journal files that hold something", |c| c.journal.files),
-            ("trash_files", "Files that were deleted and go off the disk bit by bit", |c| c.journal.trash_files),
+            ("journal_files", "Journal files in use", |c| c.journal.files),
+            ("trash_files", "Deleted files that are waiting to be removed from disk", |c| c.journal.trash_files),
             ("journal_unsynced_bytes", "Appended and not yet synced", |c| c.journal.unsynced_bytes),
-            ("disk_free_bytes", "What the fullest file system of the core's homes has left", |c| c.disk_free_bytes),
-            ("disk_bytes", "What that file system has in all", |c| c.disk_bytes),
+            ("disk_free_bytes", "Free space on the fullest file system of the core's log directories", |c| c.disk_free_bytes),
+            ("disk_bytes", "Size of the fullest file system of the core's log directories", |c| c.disk_bytes),
             ("disk_full", "1 while appends are refused because the disk is full", |c| u64::from(c.journal.disk_full)),
         ];
         for (name, help, of) in list {
             self.per_core(e, name, help, MetricType::Gauge, of, gauge)?;
         }
-        let help = "From the start of a flush's write to the end of its sync";
+        let help = "Journal commit latency, from the start of the write to the end of the sync";
         self.per_core(e, "journal_sync_seconds", help, MetricType::Histogram, |c| syncs(&c.journal), histogram)
     }
 
@@ -128,24 +128,24 @@ impl Cores {
             let labels = move |protocol: &str, kind: &str| with(with(core(c), "protocol", protocol.into()), "kind", snake(kind));
             c.requests.seen().map(move |(protocol, kind, latency)| (labels(protocol, &kind), spread(latency)))
         });
-        let help = "From a whole request to its whole reply";
+        let help = "Request latency, from complete request to complete response";
         family(e, "request_seconds", help, MetricType::Histogram, lines, histogram)?;
         let lines = self.cores.iter().flat_map(|c| {
             let codes = c.errors.0.iter().enumerate().filter(|(_, n)| **n > 0);
             codes.map(|(code, n)| (with(core(c), "code", code_name(code)), *n))
         });
-        family(e, "errors", "Failures answered", MetricType::Counter, lines, counter)?;
+        family(e, "errors", "Errors returned to clients", MetricType::Counter, lines, counter)?;
         let lines = self.cores.iter().flat_map(|c| c.refused.by_reason().map(|(reason, n)| (with(core(c), "reason", reason.into()), n)));
-        let help = "Produced records that were refused; a batch that is refused for its own faults counts as one";
+        let help = "Produced records that were rejected; a batch-level error counts as one";
         family(e, "records_refused", help, MetricType::Counter, lines, counter)
     }
 
     fn queues(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let all = || self.cores.iter().flat_map(|c| c.queues.iter().map(move |q| (with(core(c), "queue", q.name.into()), q)));
         let lines = all().map(|(labels, q)| (labels, q.depth));
-        family(e, "queue_depth", "What waits in a queue", MetricType::Gauge, lines, gauge)?;
+        family(e, "queue_depth", "Current depth of a queue", MetricType::Gauge, lines, gauge)?;
         let lines = all().map(|(labels, q)| (labels, q.depth_max));
-        family(e, "queue_limit", "What may wait in a queue", MetricType::Gauge, lines, gauge)
+        family(e, "queue_limit", "Capacity of a queue", MetricType::Gauge, lines, gauge)
     }
 
     fn topics(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -155,12 +155,12 @@ impl Cores {
         let lines = all().map(|(labels, t)| (labels, t.bytes));
         family(e, "topic_bytes", "Bytes on disk of a topic on a core", MetricType::Gauge, lines, gauge)?;
         let lines = all().map(|(labels, t)| (labels, t.end_offsets));
-        family(e, "topic_end_offsets", "Ends of a topic's partitions, added up", MetricType::Gauge, lines, gauge)?;
+        family(e, "topic_end_offsets", "Sum of the end offsets of a topic's partitions", MetricType::Gauge, lines, gauge)?;
         let lines = self.cores.iter().flat_map(|c| &c.lags).map(|l| {
             let labels = vec![("group", printable_name(&l.group).into_owned()), ("topic", l.topic.clone())];
             (with(labels, "partition", l.partition.to_string()), l.records)
         });
-        family(e, "group_lag_records", "Records between a group's position and the end", MetricType::Gauge, lines, gauge)
+        family(e, "group_lag_records", "Records between a group's committed offset and the end of the partition", MetricType::Gauge, lines, gauge)
     }
 
     fn per_core<V>(

@@ -83,7 +83,7 @@ fn every_family_is_described_once_and_every_line_belongs_to_one() {
             family = described.split(' ').next().unwrap_or_default();
             assert!(seen.insert(family), "{family} is described twice");
         } else if !line.starts_with('#') {
-            assert!(line.starts_with(family), "{line} stands under {family}");
+            assert!(line.starts_with(family), "{line} is listed under {family}");
         }
     }
     assert!(text.lines().any(|l| l == "millpond_ready 0"));
@@ -101,7 +101,7 @@ fn latencies_fall_into_the_right_bucket() {
     let counts: Vec<u64> = latency.buckets().map(|(_, n)| n).collect();
     assert_eq!((counts[0], counts[1], counts[3], counts[18]), (2, 1, 5, 1));
     assert_eq!(latency.count(), 9);
-    assert_eq!(latency.sum_ns(), u64::MAX, "a sum that does not fit stays at the end");
+    assert_eq!(latency.sum_ns(), u64::MAX, "the sum saturates");
 }
 
 /// A kind or code beyond the end of the counter arrays would crash the node.

@@ -82,7 +82,7 @@ mod tests {
             |addresses: &Addresses| [0, 1].map(|turn| addresses.find(2, &node, 0, turn * TURN_NS).expect("it has ports").to_string());
         assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.2:7401"]);
         addresses.resolved("b", IpAddr::from([10, 0, 0, 9]));
-        assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.2:7401"], "a name of no node is ignored");
+        assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.2:7401"], "an unknown host name is ignored");
         addresses.set_names(["b".to_owned()].into_iter());
         addresses.resolved("b", IpAddr::from([10, 0, 0, 9]));
         addresses.set_names(["a".to_owned(), "b".to_owned()].into_iter());

@@ -50,7 +50,7 @@ impl Pool {
         }
         self.waiting.set(self.waiting.get() + 1);
         let _waiting = Waiting(Rc::clone(&self.waiting));
-        Arc::clone(&self.free).acquire_many_owned(self.kib(bytes) as u32).await.expect("nobody closes a pool")
+        Arc::clone(&self.free).acquire_many_owned(self.kib(bytes) as u32).await.expect("the pool's semaphore is never closed")
     }
 
     /// Acquires memory if it is available and there are no waiters.
@@ -164,12 +164,12 @@ mod tests {
     #[test]
     fn waiters_are_served_in_fifo_order() {
         let pool = Pool::new(10 * KIB);
-        let first = pool.try_take(8 * KIB).expect("there is room");
+        let first = pool.try_take(8 * KIB).expect("the pool has capacity");
         let mut large = pin!(pool.take(5 * KIB));
         assert!(poll(large.as_mut()).is_pending() && pool.is_pressed());
-        assert!(pool.try_take(1).is_none(), "somebody waits");
+        assert!(pool.try_take(1).is_none(), "a waiter is queued");
         drop(first);
-        let Poll::Ready(held) = poll(large.as_mut()) else { panic!("it has room now") };
+        let Poll::Ready(held) = poll(large.as_mut()) else { panic!("the pool has capacity now") };
         assert!(!pool.is_pressed() && pool.used() == 5 * KIB);
         drop(held);
         assert_eq!(pool.used(), 0);
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn cancelled_waiter_is_not_counted() {
         let pool = Pool::new(KIB);
-        let _all = pool.try_take(5 * KIB).expect("what is too large takes all");
+        let _all = pool.try_take(5 * KIB).expect("an oversized request takes the whole pool");
         {
             let mut waits = pin!(pool.take(1));
             assert!(poll(waits.as_mut()).is_pending() && pool.is_pressed());
@@ -204,7 +204,7 @@ mod tests {
         let mut waiting = Vec::new();
         let mut refused = 0;
         for _ in 0..20 {
-            let Poll::Ready(mut one) = poll(pin!(requests.take(2 * KIB)).as_mut()) else { panic!("there is room to run") };
+            let Poll::Ready(mut one) = poll(pin!(requests.take(2 * KIB)).as_mut()) else { panic!("the request pool has capacity") };
             if requests.may_wait(&mut one) {
                 waiting.push(one);
             } else {

@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(alone(900_000, Some(7_000), 2, &mut adopt_at), 7_000);
         assert_eq!(alone(901_000, Some(8_000), 1 + hour, &mut adopt_at), 8_000);
         assert_eq!(alone(902_000, Some(9_000), 2 + hour, &mut adopt_at), 902_000);
-        assert_eq!(alone(10, Some(900_000), 3, &mut adopt_at), 10, "it was set back: that deletes less");
+        assert_eq!(alone(10, Some(900_000), 3, &mut adopt_at), 10, "a backward jump is accepted: it deletes less");
         assert_eq!(adopt_at, None);
     }
 }

@@ -142,11 +142,11 @@ impl<R: Rt> Core<R> {
         }
         for (node, groups) in by_node {
             let core = Rc::clone(self);
-            self.rt.spawn("ask who leads", Share::Serve, async move {
+            self.rt.spawn("query leaders", Share::Serve, async move {
                 let asked = Leads { groups, ..Leads::default() };
                 // Failures are ignored: other replicas are queried too, and the query is repeated later.
-                if let Ok(Ok(told)) = timeout(&core.rt, ASK_MAX, core.ask_node::<Leads>(node, Kind::WhoLeads, &asked)).await {
-                    core.hear_node(node, told).await;
+                if let Ok(Ok(leads)) = timeout(&core.rt, ASK_MAX, core.ask_node::<Leads>(node, Kind::WhoLeads, &asked)).await {
+                    core.hear_node(node, leads).await;
                 }
             });
         }
@@ -175,7 +175,7 @@ impl<R: Rt> Core<R> {
         let knows = !self.cluster.learning.get();
         if knows && self.is_member() && nodes.iter().all(|(id, _)| *id != self.identity.node_id) {
             // The local metadata will be stale from now on.
-            tracing::warn!(node = self.identity.node_id, "this node was taken out of its cluster");
+            tracing::warn!(node = self.identity.node_id, "this node was removed from its cluster");
             self.set_learning(true);
         }
         self.meet(nodes);
@@ -186,7 +186,7 @@ impl<R: Rt> Core<R> {
         let known = self.catalog.borrow().node(node.0).map_or(Age::default(), |node| node.age);
         let fine = age.may_be(known);
         if !fine {
-            let message = "a node comes with a disk that is older than what is known of it: it is not heard";
+            let message = "rejecting a node with a stale disk generation: its disk was rolled back";
             tracing::warn!(node = node.0, age = age.count, known = known.count, message);
         }
         fine
@@ -228,10 +228,10 @@ impl<R: Rt> Core<R> {
     /// Spawns the task that broadcasts local leader changes until the node stops.
     pub(super) fn watch_leaders(self: &Rc<Self>) {
         for driver in self.drivers.values() {
-            let (news, told) = (Rc::clone(&self.cluster.news), Rc::clone(&self.cluster.told));
+            let (news, updated) = (Rc::clone(&self.cluster.news), Rc::clone(&self.cluster.told));
             driver.on_leader(move |group, leader| {
                 news.borrow_mut().insert(group, leader);
-                told.notify_one();
+                updated.notify_one();
             });
             let core = Rc::downgrade(self);
             driver.on_installed(move |group, _| {
@@ -305,7 +305,7 @@ impl<R: Rt> Core<R> {
                 continue;
             }
             let core = Rc::clone(self);
-            self.rt.spawn("tell leaders", Share::Serve, async move {
+            self.rt.spawn("announce leaders", Share::Serve, async move {
                 // A peer that misses the announcement queries on demand.
                 let _ = core.ask_node::<Done>(node, Kind::Leads, &Leads { groups, terms, nodes: Vec::new() }).await;
             });
@@ -314,7 +314,7 @@ impl<R: Rt> Core<R> {
 
     /// Applies a peer's leader report. If the report lists no nodes, the peer itself is the leader.
     pub async fn hear_node(self: &Rc<Self>, node: NodeId, leads: Leads) {
-        tracing::debug!(node = node.0, groups = leads.groups.len(), "a node says who leads");
+        tracing::debug!(node = node.0, groups = leads.groups.len(), "received a leader report");
         let mut nodes = leads.nodes.iter().copied();
         let one = |(group, term): (&u64, &u64)| {
             let leader = if leads.nodes.is_empty() { node } else { NodeId(nodes.next().unwrap_or_default()) };

@@ -146,14 +146,14 @@ impl<R: Rt> Core<R> {
             (Lives::Replica(id), Some(replicas)) => {
                 let first = replicas.first.iter().map(|r| (r.id, NodeId(r.node))).collect();
                 let members = Membership::first(id, first);
-                tracing::debug!(group = group.0, replica = id, home = home.0, new = !there, "a replica here");
+                tracing::debug!(group = group.0, replica = id, home = home.0, new = !there, "opening local replica");
                 if !there {
                     driver.create(group, config, &members)?;
                 } else if !log.is_replica(group) {
                     driver.adopt(group, &members).await?;
                 } else if group != META_GROUP && driver.kept(group).is_some_and(|old| old < id) {
                     // This node missed a rebuild of the replica, or its removal and reassignment.
-                    driver.retire(group, format!("replica {id} is to have its place"));
+                    driver.retire(group, format!("superseded by replica {id}"));
                 } else if driver.status(group).is_none() && driver.broken(group).is_none() {
                     driver.open(group).map_err(|e| LogError::Replica { group, what: e.to_string() })?;
                 }
@@ -165,7 +165,7 @@ impl<R: Rt> Core<R> {
 
     /// Closes and drops a local group.
     fn end(&self, log: &Log<R>, home: Home, group: GroupId) -> Result<Lsn, LogError> {
-        tracing::debug!(group = group.0, home = home.0, "a group is here no longer");
+        tracing::debug!(group = group.0, home = home.0, "dropping local group");
         if let Some(driver) = self.drivers.get(&home) {
             driver.close(group);
         }
@@ -224,7 +224,7 @@ impl<R: Rt> Core<R> {
             let tombstones = seat.coordinator.borrow_mut().set_topics(views.clone());
             if !tombstones.is_empty() {
                 let core = Rc::clone(self);
-                self.rt.spawn("forget positions", Share::Background, async move { core.forget_positions(partition, tombstones).await });
+                self.rt.spawn("delete stale offsets", Share::Background, async move { core.forget_positions(partition, tombstones).await });
             }
         }
     }

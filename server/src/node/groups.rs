@@ -77,7 +77,7 @@ const COMMIT_LOOK: Duration = Duration::from_millis(50);
 type Held = Rc<Seat>;
 
 fn no_offsets() -> Failure {
-    Failure::new(Code::Unavailable, "the topic of positions is not there yet", "retry").retry_after(200)
+    Failure::new(Code::Unavailable, "the offsets topic does not exist yet", "retry").retry_after(200)
 }
 
 impl<R: Rt> Core<R> {
@@ -262,8 +262,8 @@ impl<R: Rt> Core<R> {
         for core in self.core_ids() {
             let here = self
                 .at(core, |core| async move {
-                    let held: Vec<Held> = core.coordinators.borrow().values().cloned().collect();
-                    held.iter().flat_map(|c| c.coordinator.borrow().list().groups).collect::<Vec<_>>()
+                    let handles: Vec<Held> = core.coordinators.borrow().values().cloned().collect();
+                    handles.iter().flat_map(|c| c.coordinator.borrow().list().groups).collect::<Vec<_>>()
                 })
                 .await?;
             all.groups.extend(here);
@@ -301,7 +301,7 @@ impl<R: Rt> Core<R> {
             here.wait_on(&waiter);
             let committed = here.state()?.high_watermark;
             if here.serves() != Ok(held.term) {
-                let message = "the leader changed before positions were committed: whether they will be is unknown";
+                let message = "the leader changed before the offsets were committed: the outcome is unknown";
                 return Err(Failure::new(Code::MaybeDone, message, "commit again").retry_after(50));
             }
             self.apply_until(held, committed);
@@ -318,7 +318,7 @@ impl<R: Rt> Core<R> {
             let records = unapplied.pop_front().map(|(_, records)| records).unwrap_or_default();
             for record in records {
                 if let Err(error) = held.coordinator.borrow_mut().apply(&record.key, record.value.as_deref()) {
-                    self.rt.halt(&format!("a position that was just written cannot be read: {error}"));
+                    self.rt.halt(&format!("cannot decode an offset record that was just written: {error}"));
                 }
             }
         }
@@ -327,7 +327,7 @@ impl<R: Rt> Core<R> {
     /// Writes tombstones for the offsets of deleted topics; failures are only logged.
     pub(super) async fn forget_positions(self: &Rc<Self>, partition: u32, records: Vec<Record>) {
         if let Err(failure) = self.try_forget_positions(partition, &records).await {
-            tracing::warn!(partition, failure = failure.message, "positions of deleted topics stay for now");
+            tracing::warn!(partition, failure = failure.message, "failed to delete committed offsets of deleted topics");
         }
     }
 
@@ -357,7 +357,7 @@ impl<R: Rt> Core<R> {
         match self.put(&here, held, expired) {
             Ok(()) if offsets > 0 => tracing::info!(partition, offsets, "committed offsets have expired (offsets.retention.minutes)"),
             Ok(()) => {}
-            Err(failure) => tracing::debug!(partition, failure = failure.message, "committed offsets that have expired stay for now"),
+            Err(failure) => tracing::debug!(partition, failure = failure.message, "failed to delete expired committed offsets"),
         }
     }
 
@@ -377,16 +377,16 @@ impl<R: Rt> Core<R> {
                 && !seated
                 && let Err(failure) = self.seat(partition).await
             {
-                tracing::debug!(partition, failure = failure.message, "groups are not looked after for now");
+                tracing::debug!(partition, failure = failure.message, "failed to load group coordinator");
             }
         }
     }
 
     /// Persists pending group changes, such as departed members, at shutdown so that the next coordinator sees them. Waits at most `wait` for the commit.
     pub async fn write_groups(self: &Rc<Self>, wait: Duration) {
-        let held: Vec<(u32, Held)> = self.coordinators.borrow().iter().map(|(n, seat)| (*n, Rc::clone(seat))).collect();
+        let handles: Vec<(u32, Held)> = self.coordinators.borrow().iter().map(|(n, seat)| (*n, Rc::clone(seat))).collect();
         let until = self.rt.mono() + wait.as_nanos() as u64;
-        for (partition, seat) in held {
+        for (partition, seat) in handles {
             let Ok(here) = self.offsets(partition) else { continue };
             if here.serves() != Ok(seat.term) {
                 continue;
@@ -409,14 +409,14 @@ impl<R: Rt> Core<R> {
                 core.leave_seats();
                 core.take_seats().await;
                 core.tell_coordinators();
-                let held: Vec<(u32, Held)> = core.coordinators.borrow().iter().map(|(n, seat)| (*n, Rc::clone(seat))).collect();
-                for (partition, seat) in held {
+                let handles: Vec<(u32, Held)> = core.coordinators.borrow().iter().map(|(n, seat)| (*n, Rc::clone(seat))).collect();
+                for (partition, seat) in handles {
                     let expired = seat.coordinator.borrow_mut().expire(core.now_ms());
                     core.expire_transactions(partition, &seat);
                     core.expire_offsets(partition, &seat);
                     core.write_groups_at_leisure(partition, &seat);
                     for gone in expired {
-                        tracing::info!(consumer_group = gone.group, member = gone.member, "a member fell silent and was removed");
+                        tracing::info!(consumer_group = gone.group, member = gone.member, "removed group member: session timed out");
                     }
                 }
             }

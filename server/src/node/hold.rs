@@ -49,7 +49,7 @@ impl<R: Rt> Core<R> {
             return;
         }
         let core = Rc::clone(self);
-        self.rt.spawn("hold", Share::Serve, async move {
+        self.rt.spawn("transfer queue", Share::Serve, async move {
             let until = core.rt.mono() + HOLD_MAX.as_nanos() as u64;
             while partition.hands_over() && core.rt.mono() < until {
                 let waiter = Rc::new(Notify::new());

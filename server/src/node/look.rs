@@ -224,8 +224,8 @@ impl<R: Rt> Core<R> {
     pub async fn delete_records(self: &Rc<Self>, request: DeleteRecords) -> Result<DeleteRecordsReply, Failure> {
         let (core, group) = self.locate(&request.topic, request.partition)?;
         if self.route(&request.topic).is_some_and(|r| r.internal) {
-            let message = format!("{} is kept by the system itself", request.topic);
-            return Err(Failure::new(Code::InvalidArgument, message, "leave it alone"));
+            let message = format!("{} is an internal topic", request.topic);
+            return Err(Failure::new(Code::InvalidArgument, message, "do not modify internal topics"));
         }
         let before = Offset(request.before);
         let delete = move |core: Rc<Self>| async move {

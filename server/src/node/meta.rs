@@ -224,7 +224,7 @@ impl<R: Rt> Core<R> {
         self.at(CoreId(0), |core| async move {
             let meta = core.meta()?;
             if meta.is_replica() {
-                let driver = core.drivers.get(&crate::catalog::Home(0)).ok_or_else(|| internal("home 0 does not live on core 0"))?;
+                let driver = core.drivers.get(&crate::catalog::Home(0)).ok_or_else(|| internal("log directory 0 is not owned by core 0"))?;
                 let again = |e: millpond_raft::ReadError| Failure::new(Code::Unavailable, e.to_string(), "retry").retry_after(50);
                 driver.read_index(META_GROUP).await.map_err(again)?;
             }
@@ -243,7 +243,7 @@ impl<R: Rt> Core<R> {
     /// Spawns the task that applies committed metadata on all local cores. Core 0 only.
     fn follow_meta(self: &Rc<Self>) {
         let core = Rc::clone(self);
-        self.rt.spawn("follow the catalog", Share::Serve, async move {
+        self.rt.spawn("apply metadata", Share::Serve, async move {
             while !core.stopping.get() {
                 let waiter = Rc::new(Notify::new());
                 let Some(meta) = core.partition(META_GROUP) else { return };
@@ -338,14 +338,14 @@ impl<R: Rt> Core<R> {
                 return;
             }
         }
-        tracing::debug!(epoch = self.catalog.borrow().epoch(), records = records.len(), until = end.0, "the catalog is followed");
+        tracing::debug!(epoch = self.catalog.borrow().epoch(), records = records.len(), until = end.0, "applied metadata");
         self.meta_next.set(end);
         self.meta_followed.notify_waiters();
     }
 
     /// Halts the node: a core that cannot apply metadata must not serve.
     fn refuse_to_go_on(&self, error: &FollowError) {
-        self.rt.halt(&format!("core {} cannot follow the catalog: {error}", self.id()));
+        self.rt.halt(&format!("core {} failed to apply metadata: {error}", self.id()));
     }
 
     /// A fresh producer id, from any core.

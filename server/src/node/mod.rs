@@ -98,8 +98,8 @@ pub fn not_owner(node: Option<NodeId>) -> Failure {
         None => ("no node leads this partition at the moment".to_owned(), 50),
     };
     let advice = match node {
-        Some(_) => "refresh the metadata, and ask there",
-        None => "retry; if it lasts, start the nodes that are down: a majority must run (see `millpond cluster health`)",
+        Some(_) => "refresh the metadata and retry on the leader",
+        None => "retry; if this persists, start the nodes that are down: a majority must run (see `millpond cluster health`)",
     };
     let node_id = node.map_or(0, |node| node.0);
     Failure { node_id, ..Failure::new(Code::NotOwner, message, advice).retry_after(retry_ms) }
@@ -108,8 +108,8 @@ pub fn not_owner(node: Option<NodeId>) -> Failure {
 /// Builds the failure returned while a node is catching up on metadata.
 #[must_use]
 pub fn learning() -> Failure {
-    let message = "this node does not know yet what its cluster knows";
-    Failure::new(Code::Unavailable, message, "retry, or ask another node").retry_after(200)
+    let message = "this node is catching up on cluster metadata";
+    Failure::new(Code::Unavailable, message, "retry, or use another node").retry_after(200)
 }
 
 /// Builds the failure for a partition that does not exist.

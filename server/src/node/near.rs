@@ -42,7 +42,7 @@ mod tests {
     fn learner_needs_all_of_a_short_idle_log() {
         let mut near = Near::default();
         for _ in 0..100 {
-            assert_eq!(near.look(GROUP, Index(400)), Index(400), "nothing is written: all of it is to be had");
+            assert_eq!(near.look(GROUP, Index(400)), Index(400), "an idle log must be fully replicated");
         }
         assert_eq!(Near::default().look(GROUP, Index(0)), Index(1), "an empty log has a leader's entry first");
     }

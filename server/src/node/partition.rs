@@ -155,15 +155,15 @@ impl<R: Rt> Partition<R> {
         match self.driver.status(self.group) {
             Some(status) if status.serves => Ok(status.term),
             Some(status) if status.leads => {
-                let message = "this replica was elected just now, and does not know all that was acknowledged before";
+                let message = "this replica was just elected leader and is still catching up on acknowledged writes";
                 Err(Failure::new(Code::Unavailable, message, "retry").retry_after(20))
             }
             Some(status) => Err(not_owner(status.leader_node)),
             None if !self.is_replica() => Ok(Term(0)),
             None => {
                 let message = match self.driver.broken(self.group) {
-                    Some(why) => format!("the replica here takes no part until it is repaired: {why}"),
-                    None => "the replica here is about to start".to_owned(),
+                    Some(why) => format!("the local replica is offline until it is repaired: {why}"),
+                    None => "the local replica is starting".to_owned(),
                 };
                 Err(Failure { message, ..not_owner(None) })
             }
@@ -176,7 +176,7 @@ impl<R: Rt> Partition<R> {
     pub async fn confirm(&self) -> Result<Term, Failure> {
         let term = self.serves()?;
         if self.is_replica() {
-            let again = |_| Failure::new(Code::Unavailable, "it is not certain that this node still leads", "retry").retry_after(20);
+            let again = |_| Failure::new(Code::Unavailable, "could not confirm that this node is still the leader", "retry").retry_after(20);
             self.driver.read_index(self.group).await.map_err(again)?;
             if self.serves()? != term {
                 return Err(not_owner(None));
@@ -213,10 +213,10 @@ impl<R: Rt> Partition<R> {
         let epoch = epoch_of(term);
         let (code, advice) = match known.cmp(&epoch) {
             std::cmp::Ordering::Equal => return Ok(()),
-            std::cmp::Ordering::Less => (Code::LeaderFenced, "refresh the metadata, and ask by the newer epoch"),
-            std::cmp::Ordering::Greater => (Code::LeaderUnknown, "retry: this node has not heard of it yet"),
+            std::cmp::Ordering::Less => (Code::LeaderFenced, "refresh the metadata and retry with the newer epoch"),
+            std::cmp::Ordering::Greater => (Code::LeaderUnknown, "retry: this node has not seen that epoch yet"),
         };
-        Err(Failure::new(code, format!("asked for by epoch {known} of the leader, and it is {epoch}"), advice))
+        Err(Failure::new(code, format!("the request has leader epoch {known}, but the current epoch is {epoch}"), advice))
     }
 
     /// Returns the end offset of the largest epoch in the log that is at most `epoch`. See [`Log::term_end`].
@@ -296,7 +296,7 @@ impl<R: Rt> Partition<R> {
             (_, Some(_)) => {
                 Err(Failure::new(Code::Outdated, "another transaction of the producer has ended meanwhile", "retry").retry_after(20))
             }
-            (_, None) => Err(bad("a batch of a transaction, and nobody said of which")),
+            (_, None) => Err(bad("transactional batch without a verified transaction")),
         }
     }
 
@@ -483,8 +483,8 @@ impl<R: Rt> Partition<R> {
             },
             ms if ms >= 0 => ms,
             ms => {
-                let message = format!("{ms} is no time: -1 is the end, -2 the start, -3 the newest record");
-                return Err(Failure::new(Code::InvalidArgument, message, "ask for milliseconds since 1970"));
+                let message = format!("invalid timestamp {ms}: -1 is the end, -2 the start, -3 the newest record");
+                return Err(Failure::new(Code::InvalidArgument, message, "use milliseconds since 1970"));
             }
         };
         let found = self.log.offset_for_time(self.group, wanted).await.map_err(|e| self.failed(&e))?;

@@ -127,7 +127,7 @@ impl<R: Rt> Core<R> {
             return Outcome::Done(Err(unknown_partition(topic, partition)));
         };
         if route.internal {
-            let failure = Failure::new(Code::InvalidArgument, format!("{topic} is kept by the system itself"), "write to another topic");
+            let failure = Failure::new(Code::InvalidArgument, format!("{topic} is an internal topic"), "write to another topic");
             return Outcome::Done(Err(failure.about(Argument::Topic)));
         }
         if !place.lives {
@@ -136,7 +136,7 @@ impl<R: Rt> Core<R> {
         if synced && place.lacks_replicas {
             let failure = Failure::new(
                 Code::NotEnoughReplicas,
-                format!("{topic}-{partition} has fewer replicas than min.insync.replicas asks for"),
+                format!("{topic}-{partition} has fewer replicas than min.insync.replicas requires"),
                 "give the topic more replicas, or lower min.insync.replicas",
             );
             return Outcome::Done(Err(failure));
@@ -237,7 +237,7 @@ impl<R: Rt> Core<R> {
         self.landing.queue.borrow_mut().push_back(hop);
         if !self.landing.draining.replace(true) {
             let core = Rc::clone(self);
-            self.rt.spawn("landing", Share::Serve, async move { core.drain_landing().await });
+            self.rt.spawn("forwarded appends", Share::Serve, async move { core.drain_landing().await });
         }
     }
 

@@ -55,7 +55,7 @@ impl Remote {
 }
 
 fn unreachable(node: NodeId, why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Unavailable, format!("node {node} cannot be asked: {why}"), "retry").retry_after(100)
+    Failure::new(Code::Unavailable, format!("node {node} is unreachable: {why}"), "retry").retry_after(100)
 }
 
 impl<R: Rt> Core<R> {
@@ -89,7 +89,7 @@ impl<R: Rt> Core<R> {
         let remote = self.remote_to(node)?;
         let (tell, told) = oneshot::channel();
         if remote.waiting.borrow().len() >= WAITING_MAX {
-            return Err(unreachable(node, "too many requests wait for it"));
+            return Err(unreachable(node, "too many pending requests"));
         }
         remote.waiting.borrow_mut().push_back(tell);
         let number = remote.next.replace(remote.next.get() + 1);
@@ -111,7 +111,7 @@ impl<R: Rt> Core<R> {
     }
 
     fn remote_to(self: &Rc<Self>, node: NodeId) -> Result<Rc<Remote>, Failure> {
-        let at = self.find(node, 0).ok_or_else(|| unreachable(node, "nobody knows where it is"))?;
+        let at = self.find(node, 0).ok_or_else(|| unreachable(node, "its address is unknown"))?;
         let mut remotes = self.cluster.remotes.borrow_mut();
         let all = remotes.entry(node).or_default();
         all.retain(|remote| !remote.dead.get());
@@ -127,14 +127,14 @@ impl<R: Rt> Core<R> {
 
     fn connect(self: &Rc<Self>, node: NodeId, at: SocketAddr, remote: &Rc<Remote>) {
         let (core, remote) = (Rc::clone(self), Rc::clone(remote));
-        self.rt.spawn("ask a node", Share::Serve, async move {
+        self.rt.spawn("peer connection", Share::Serve, async move {
             let hello = Hello { from_node: core.identity.node_id, ..hello() };
             let greeted = async |conn: R::Conn| {
                 let (mut read, mut write) = conn.split();
                 let mut buf = BytesMut::new();
                 let welcome = greet(&mut read, &mut write, &mut buf, &hello).await?;
                 if (welcome.cluster_id != core.identity.cluster()) || welcome.node_id != node.0 {
-                    return Err(format!("node {} of cluster {} answers at {at}", welcome.node_id, welcome.cluster_id));
+                    return Err(format!("found node {} of cluster {} at {at}", welcome.node_id, welcome.cluster_id));
                 }
                 Ok((read, write, buf))
             };
@@ -156,8 +156,8 @@ impl<R: Rt> Core<R> {
 
 /// Builds the failure for a request that was sent but got no response.
 fn maybe(node: NodeId, why: impl std::fmt::Display) -> Failure {
-    let message = format!("node {node} was asked and has not answered: {why}");
-    Failure::new(Code::MaybeDone, message, "look whether it took effect, and retry").retry_after(100)
+    let message = format!("no response from node {node}: {why}");
+    Failure::new(Code::MaybeDone, message, "check whether the request took effect, and retry").retry_after(100)
 }
 
 /// Builds the handshake request for this protocol version.
@@ -203,7 +203,7 @@ pub async fn next(read: &mut impl millpond_runtime::ConnRead, buf: &mut BytesMut
 async fn send(remote: &Remote, mut write: impl millpond_runtime::ConnWrite) -> String {
     loop {
         if remote.dead.get() {
-            return "it was given up".into();
+            return "the connection was closed after a timeout".into();
         }
         let out: Bytes = remote.out.borrow_mut().split().freeze();
         if out.is_empty() {
@@ -220,7 +220,7 @@ async fn receive(remote: &Remote, mut read: impl millpond_runtime::ConnRead, mut
             Err(why) => return why,
             Ok(frame) => {
                 let waiting = remote.waiting.borrow_mut().pop_front();
-                let Some(waiting) = waiting else { return "an answer that nobody asked for".into() };
+                let Some(waiting) = waiting else { return "unexpected response".into() };
                 // The caller may have dropped the receiver.
                 let _ = waiting.send(Ok(frame));
             }

@@ -22,7 +22,7 @@ impl<R: Rt> Core<R> {
                 } else if driver.is_called(group, new.id)
                     && let Err(error) = self.make_anew(*home, group, new).await
                 {
-                    self.rt.halt(&format!("a replica of group {group} cannot be made anew: {error}"));
+                    self.rt.halt(&format!("failed to rebuild a replica of group {group}: {error}"));
                 }
             }
         }
@@ -41,7 +41,7 @@ impl<R: Rt> Core<R> {
         let Some(log) = self.logs.get(&home) else { return Ok(()) };
         let found = self.catalog.borrow().partition_of(group).map(|(topic, _)| (topic.name.clone(), topic.settings.clone()));
         let Some((topic, settings)) = found else { return Ok(()) };
-        tracing::warn!(group = group.0, topic, replica = replica.id, "a broken replica is dropped, and made anew from the others");
+        tracing::warn!(group = group.0, topic, replica = replica.id, "dropping broken replica and rebuilding it from the other replicas");
         if let Some(lsn) = self.carry_out_one(log, Effect::Drop(home, group)).await? {
             log.synced(lsn).await?;
         }

@@ -32,7 +32,7 @@ impl<R: Rt> Core<R> {
         }
         for (node, starts) in by_node {
             let core = Rc::clone(self);
-            self.rt.spawn("tell starts", Share::Background, async move {
+            self.rt.spawn("send log start offsets", Share::Background, async move {
                 // Failures are retried in a later round.
                 let _ = core.tell_node_starts(node, &starts).await;
             });

@@ -44,7 +44,7 @@ impl<R: Rt> Core<R> {
     /// Spawns the task that reconciles the groups led by this core until the node stops.
     pub fn steer(self: &Rc<Self>) {
         let core = Rc::clone(self);
-        self.rt.spawn("steer", Share::Serve, async move {
+        self.rt.spawn("reconcile", Share::Serve, async move {
             for turn in 1_u64.. {
                 core.rt.sleep(EVERY).await;
                 if core.stopping.get() {
@@ -126,7 +126,7 @@ impl<R: Rt> Core<R> {
                     }
                     changing += 1;
                     if !changes.is_empty() {
-                        tracing::debug!(group = group.0, term = status.term.0, ?changes, "a group's members are to change");
+                        tracing::debug!(group = group.0, term = status.term.0, ?changes, "proposing membership change");
                         // Another change may be under way.
                         let _ = driver.change(group, &changes);
                     }
@@ -245,8 +245,8 @@ impl<R: Rt> Core<R> {
             _ => self.change(change).await.map(drop),
         };
         match done {
-            Ok(()) => tracing::info!(groups, "the catalog was told of {what}"),
-            Err(failure) => tracing::debug!(groups, failure = failure.message, "the catalog cannot be told of {what}"),
+            Ok(()) => tracing::info!(groups, "reported {what} to the catalog"),
+            Err(failure) => tracing::debug!(groups, failure = failure.message, "failed to report {what} to the catalog"),
         }
     }
 
@@ -292,7 +292,7 @@ fn told(group: GroupId, replicas: &[Replica]) -> MovedGroup {
 fn transfer<R: Rt>(driver: &Driver<R>, group: GroupId, to: &Replica, status: &Status) -> bool {
     let begun = driver.transfer(group, to.id);
     if begun {
-        tracing::debug!(group = group.0, term = status.term.0, node = to.node, replica = to.id, "a group is handed over");
+        tracing::debug!(group = group.0, term = status.term.0, node = to.node, replica = to.id, "transferring leadership");
     }
     begun
 }
@@ -349,7 +349,7 @@ mod tests {
             let mut turns = [0; ROUND as usize];
             for group in leads {
                 let its: Vec<u64> = (1..=ROUND).filter(|turn| has_turn(group, *turn)).collect();
-                assert_eq!(its.len(), 1, "one turn in each round");
+                assert_eq!(its.len(), 1, "one check per round");
                 turns[its[0] as usize % turns.len()] += 1;
             }
             assert!(turns.iter().all(|n| (30..=40).contains(n) && *n < HANDED_OVER), "{nodes} nodes: {turns:?}");

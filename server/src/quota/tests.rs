@@ -43,7 +43,7 @@ fn client_quota_overrides_the_default_and_can_be_removed() {
     let mut quotas = limited(10, 10);
     quotas.set(&Whose::client("a"), Quota { produce_bytes_per_s: 1_000_000, fetch_bytes_per_s: 0 });
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0);
-    assert!(quotas.charge(0, ("", "a"), Direction::Fetch, 1000) > 0, "what an own quota says nothing of is as the default has it");
+    assert!(quotas.charge(0, ("", "a"), Direction::Fetch, 1000) > 0, "an unset direction falls back to the default");
     quotas.set(&Whose::client("a"), Quota::default());
     assert!(quotas.charge(0, ("", "a"), Direction::Produce, 1000) > 0);
     quotas.set_all([(&Whose::client("b"), Quota { produce_bytes_per_s: 10, fetch_bytes_per_s: 0 })].into_iter());
@@ -86,7 +86,7 @@ fn clients_of_a_user_share_one_bucket() {
     assert_eq!(quotas.charge(0, ("ann", "b"), Direction::Produce, 500), 500);
     assert_eq!(quotas.charge(0, ("bob", "a"), Direction::Produce, 1000), 0, "another user has another bucket");
     quotas.set(&Whose { user: Some("ann".into()), client: Some("a".into()) }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
-    assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0, "one client of hers by itself");
+    assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0, "a client with its own quota has its own bucket");
     assert_eq!(quotas.clients(), 3);
 }
 

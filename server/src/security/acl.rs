@@ -175,16 +175,16 @@ impl Acl {
     pub fn checked(mut self) -> Result<Self, &'static str> {
         let is_text = |text: &str, max: usize| (1..=max).contains(&text.len()) && !text.chars().any(char::is_control);
         if !is_text(&self.name, RESOURCE_BYTES_MAX) {
-            return Err("a resource's name has 1 to 255 bytes, and no control characters");
+            return Err("the resource name must be 1 to 255 bytes long, without control characters");
         }
         if self.resource == ResourceType::Cluster && self.name != CLUSTER {
-            return Err("the only name of a cluster is kafka-cluster");
+            return Err("the cluster resource name must be kafka-cluster");
         }
         let user = self.principal.strip_prefix("User:").unwrap_or_default();
         if user.is_empty() || !is_text(&self.principal, PRINCIPAL_BYTES_MAX) {
-            return Err("a principal is User: and a name of 1 to 255 bytes, without control characters");
+            return Err("the principal must be User: followed by a name of 1 to 255 bytes, without control characters");
         }
-        self.host = host(&self.host).ok_or("a host is an address, or *")?;
+        self.host = host(&self.host).ok_or("the host must be an IP address or *")?;
         Ok(self)
     }
 }
@@ -437,7 +437,7 @@ impl Acls {
             .flat_map(|r| r.literal.values().chain(r.prefixed.values()))
             .map(BTreeSet::len)
             .sum();
-        assert_eq!(filed, self.all.len(), "each ACL is filed as one rule");
+        assert_eq!(filed, self.all.len(), "each ACL is indexed as exactly one rule");
     }
 }
 

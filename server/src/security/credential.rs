@@ -143,14 +143,14 @@ impl Credential {
     #[must_use]
     pub fn fault(&self, mechanism: Mechanism) -> Option<String> {
         if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&self.iterations) {
-            return Some(format!("{} iterations, from {ITERATIONS_MIN} to {ITERATIONS_MAX} are taken", self.iterations));
+            return Some(format!("{} iterations, expected {ITERATIONS_MIN} to {ITERATIONS_MAX}", self.iterations));
         }
         if self.salt.is_empty() || self.salt.len() > SALT_BYTES_MAX {
-            return Some(format!("a salt of {} bytes, from 1 to {SALT_BYTES_MAX} are taken", self.salt.len()));
+            return Some(format!("a salt of {} bytes, expected 1 to {SALT_BYTES_MAX}", self.salt.len()));
         }
         let wanted = mechanism.key_bytes();
         let wrong = [&self.stored_key, &self.server_key].into_iter().find(|key| key.len() != wanted)?;
-        Some(format!("a key of {} bytes, those of {} have {wanted}", wrong.len(), mechanism.name()))
+        Some(format!("a key of {} bytes, but {} requires {wanted}", wrong.len(), mechanism.name()))
     }
 }
 
@@ -192,7 +192,7 @@ pub struct Strangers {
 
 impl fmt::Debug for Strangers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Strangers")
+        f.write_str("FakeCredentials")
     }
 }
 

@@ -33,7 +33,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 #[must_use]
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the system has no randomness to give, without which no secret can be made");
+    SystemRandom::new().fill(&mut bytes).expect("cannot generate secrets: the system random number generator failed");
     bytes
 }
 

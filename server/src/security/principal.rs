@@ -66,7 +66,7 @@ impl FromStr for Rule {
             return Ok(Self { text: text.to_owned(), change: None });
         }
         let wrong =
-            || format!("`{text}` is no rule: give DEFAULT, or RULE:pattern/replacement/ with L or U behind it for lower or upper case");
+            || format!("invalid rule `{text}`: expected DEFAULT, or RULE:pattern/replacement/ optionally followed by L or U for lower or upper case");
         let parts = split(text.strip_prefix("RULE:").ok_or_else(wrong)?);
         let [pattern, with, case] = &parts[..] else { return Err(wrong()) };
         let case = match case.as_str() {
@@ -85,7 +85,7 @@ fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
-        let part = parts.last_mut().expect("there is one from the start");
+        let part = parts.last_mut().expect("parts is never empty");
         match c {
             '/' => parts.push(String::new()),
             '\\' => match chars.next() {
@@ -137,12 +137,12 @@ mod tests {
         assert_eq!(some.user("CN=other").as_deref(), Some("CN=other"));
         assert_eq!(rules(&["RULE:^CN=(.*?),.*$/$1/U"]).user("CN=ann,O=x").as_deref(), Some("ANN"));
         let strict = rules(&["RULE:CN=([a-z]+),O=x/$1x_$2$/"]);
-        assert_eq!(strict.user("CN=ann,O=x").as_deref(), Some("annx_$"), "groups end with their digits; one that is not there is empty");
+        assert_eq!(strict.user("CN=ann,O=x").as_deref(), Some("annx_$"), "a group reference ends at its last digit; a missing group is empty");
         for strange in ["CN=ann,O=xy", "O=x,CN=ann,O=x", "CN=ann", ""] {
             assert_eq!(strict.user(strange), None, "{strange}");
         }
         assert_eq!(rules(&["RULE:CN=(a\\/b)/$1\\/c/"]).user("CN=a/b").as_deref(), Some("a/b/c"));
-        assert_eq!(rules(&["RULE:CN=(.*)/$2/"]).user("CN=a"), None, "nobody is called nothing");
+        assert_eq!(rules(&["RULE:CN=(.*)/$2/"]).user("CN=a"), None, "an empty user name is rejected");
     }
 
     #[test]

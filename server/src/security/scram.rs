@@ -21,13 +21,13 @@ const NONCE_BYTES_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The message is not valid SCRAM.
-    #[error("the message is no SCRAM message that is taken here: {0}")]
+    #[error("malformed SCRAM message: {0}")]
     Malformed(&'static str),
     /// The client requested an unsupported feature.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
     /// The authorization id differs from the user name.
-    #[error("a user can only act for himself")]
+    #[error("the authorization id must match the user name")]
     OtherUser,
     /// The user is unknown or the password is wrong.
     #[error("the name or the password is wrong")]
@@ -72,16 +72,16 @@ impl Scram {
 
     /// Verifies the client-final message and returns the user name and the server-final message.
     pub fn finish(self, client_final: &[u8]) -> Result<(String, Vec<u8>), Refused> {
-        let (without_proof, proof) = text(client_final)?.rsplit_once(",p=").ok_or(Refused::Malformed("there is no proof at its end"))?;
+        let (without_proof, proof) = text(client_final)?.rsplit_once(",p=").ok_or(Refused::Malformed("missing proof"))?;
         // Optional extensions may appear between the nonce and the proof.
         let extensions = self
             .expected
             .iter()
             .find_map(|expected| without_proof.strip_prefix(&**expected).filter(|rest| rest.is_empty() || rest.starts_with(',')));
-        check_extensions(extensions.ok_or(Refused::Malformed("another nonce, or another binding"))?)?;
-        let proof = base64::decode(proof).ok_or(Refused::Malformed("the proof is no base64"))?;
+        check_extensions(extensions.ok_or(Refused::Malformed("nonce or channel binding mismatch"))?)?;
+        let proof = base64::decode(proof).ok_or(Refused::Malformed("the proof is not valid base64"))?;
         if proof.len() != self.mechanism.key_bytes() {
-            return Err(Refused::Malformed("the proof is not as long as a key"));
+            return Err(Refused::Malformed("the proof has the wrong length"));
         }
         let signed = format!("{},{without_proof}", self.said);
         let signature = self.mechanism.hmac(&self.credential.stored_key, signed.as_bytes());
@@ -106,9 +106,9 @@ struct First<'a> {
 
 fn text(message: &[u8]) -> Result<&str, Refused> {
     if message.len() > MESSAGE_BYTES_MAX {
-        return Err(Refused::Malformed("it is too long"));
+        return Err(Refused::Malformed("message too long"));
     }
-    std::str::from_utf8(message).map_err(|_| Refused::Malformed("it is not UTF-8"))
+    std::str::from_utf8(message).map_err(|_| Refused::Malformed("invalid UTF-8"))
 }
 
 fn first(message: &str) -> Result<First<'_>, Refused> {
@@ -118,26 +118,26 @@ fn first(message: &str) -> Result<First<'_>, Refused> {
     match parts.next() {
         Some("n" | "y") => {}
         Some(binding) if binding.starts_with("p=") => return Err(Refused::Unsupported("channel binding")),
-        _ => return malformed("it does not begin with n, y or p"),
+        _ => return malformed("the channel binding flag must be n, y or p"),
     }
-    let (Some(acts_for), Some(bare)) = (parts.next(), parts.next()) else { return malformed("it ends too early") };
+    let (Some(acts_for), Some(bare)) = (parts.next(), parts.next()) else { return malformed("truncated message") };
     let header = &message[..message.len() - bare.len()];
     if bare.starts_with("m=") {
         return Err(Refused::Unsupported("a mandatory extension"));
     }
-    let Some((name, rest)) = bare.strip_prefix("n=").and_then(|rest| rest.split_once(',')) else { return malformed("there is no name") };
+    let Some((name, rest)) = bare.strip_prefix("n=").and_then(|rest| rest.split_once(',')) else { return malformed("missing user name") };
     let user = name_of(name)?;
     match acts_for.strip_prefix("a=") {
         None if acts_for.is_empty() => {}
-        None => return malformed("whom it acts for is not said as a=..."),
+        None => return malformed("the authorization id must have the form a=..."),
         Some(other) if name_of(other)? == user => {}
         Some(_) => return Err(Refused::OtherUser),
     }
-    let Some(rest) = rest.strip_prefix("r=") else { return malformed("there is no nonce") };
+    let Some(rest) = rest.strip_prefix("r=") else { return malformed("missing nonce") };
     let end = rest.find(',').unwrap_or(rest.len());
     let (nonce, extensions) = rest.split_at(end);
     if nonce.is_empty() || nonce.len() > NONCE_BYTES_MAX || !nonce.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return malformed("its nonce is empty, too long or not printable");
+        return malformed("the nonce is empty, too long or not printable");
     }
     check_extensions(extensions)?;
     Ok(First { header, bare, user, nonce })
@@ -152,13 +152,13 @@ fn name_of(written: &str) -> Result<String, Refused> {
         name.push(match rest.get(at + 1..at + 3) {
             Some("2C") => ',',
             Some("3D") => '=',
-            _ => return Err(Refused::Malformed("a name with = that is neither =2C nor =3D")),
+            _ => return Err(Refused::Malformed("invalid escape in the user name: expected =2C or =3D")),
         });
         rest = &rest[at + 3..];
     }
     name.push_str(rest);
     if name.is_empty() || name.len() > USER_BYTES_MAX || name.contains('\0') {
-        return Err(Refused::Malformed("a name that is empty, too long or has a zero in it"));
+        return Err(Refused::Malformed("the user name is empty, too long or contains a NUL byte"));
     }
     Ok(name)
 }
@@ -166,14 +166,14 @@ fn name_of(written: &str) -> Result<String, Refused> {
 /// Validates extensions, each preceded by a comma. Optional ones are ignored, except Kafka's delegation tokens: ignoring those would authenticate the token's owner as a different user.
 fn check_extensions(extensions: &str) -> Result<(), Refused> {
     let Some(extensions) = extensions.strip_prefix(',') else {
-        return if extensions.is_empty() { Ok(()) } else { Err(Refused::Malformed("something where an extension should begin")) };
+        return if extensions.is_empty() { Ok(()) } else { Err(Refused::Malformed("expected a comma before the extension")) };
     };
     for extension in extensions.split(',') {
         match extension.split_once('=') {
             Some(("m", _)) => return Err(Refused::Unsupported("a mandatory extension")),
             Some(("tokenauth", value)) if value != "false" => return Err(Refused::Unsupported("a delegation token")),
             Some((name, _)) if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphabetic()) => {}
-            _ => return Err(Refused::Malformed("an extension that has no name")),
+            _ => return Err(Refused::Malformed("missing or invalid extension name")),
         }
     }
     Ok(())

@@ -28,7 +28,7 @@ fn node_catching_up_on_metadata_is_not_ready() {
     shared.set_learning(true);
     assert_eq!(view.unready(), [LEARNING]);
     shared.advance(Stage::Serving { identity, port: 1, ports: Arc::from([2]) });
-    assert_eq!(view.unready(), [LEARNING], "its patience is at an end, and clients are told to come later");
+    assert_eq!(view.unready(), [LEARNING], "the startup wait has timed out, and clients get retriable errors");
     shared.set_learning(false);
     assert_eq!(view.unready(), [""; 0]);
     shared.set_learning(true);

@@ -58,7 +58,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
     Client::connect(&node.address()).create("filling", 2);
     node.kill();
     let free = sys::space(&node.data()).expect("a file system").free;
-    assert!(free > 2 * LEFT.0, "the test itself needs a disk with room");
+    assert!(free > 2 * LEFT.0, "not enough free disk space for this test");
     node.set_options(&["--disk-reserve", &(free - LEFT.0).to_string()]);
     node.serve();
     let mut client = Client::connect(&node.address());

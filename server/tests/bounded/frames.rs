@@ -31,7 +31,7 @@ fn beginning(claimed: u32, comes: usize) -> Bytes {
 fn frame_bytes_max(node: &Node) -> u32 {
     let hello = Hello { version_min: VERSION, version_max: VERSION, ..Hello::default() };
     let (welcome, _): (Welcome, _) = Client::silent(&node.address()).get(Kind::Hello, &hello);
-    assert!(welcome.frame_bytes_max >= 4 << 20, "the largest batches of the default find room");
+    assert!(welcome.frame_bytes_max >= 4 << 20, "a batch of the default maximum size fits");
     welcome.frame_bytes_max
 }
 

@@ -55,7 +55,7 @@ impl Honest {
                 self.write(core);
                 self.read(core, (self.written.len() / 2).saturating_sub(1));
                 worst = worst.max(began.elapsed());
-                assert!(worst < SERVED_WITHIN, "an honest client was served after {worst:?} only");
+                assert!(worst < SERVED_WITHIN, "the honest client had to wait {worst:?}");
             }
         }
         println!("honest: {TIMES} times through each core in {:?}, the slowest took {worst:?}", began.elapsed());
@@ -78,7 +78,7 @@ impl Honest {
             let (offsets, _): (ListOffsetsReply, _) = client.get(Kind::ListOffsets, &ListOffsets { partitions: vec![at; 1_000] });
             assert!(offsets.results.len() == 1_000 && offsets.results.iter().all(|r| r.failure.is_none()));
             println!("honest: a batch of 100,000 bytes took {batch:?}, with a long message {:?}", began.elapsed());
-            assert!(began.elapsed() < SERVED_WITHIN, "what is larger took {:?}", began.elapsed());
+            assert!(began.elapsed() < SERVED_WITHIN, "large requests took {:?}", began.elapsed());
         }
     }
 
@@ -102,7 +102,7 @@ impl Honest {
                     FetchPartition { topic: "honest".into(), partition, offset: next as u64, bytes_max: 0, ..FetchPartition::default() };
                 let fetch = Fetch { partitions: vec![at], bytes_max: 1 << 20, wait_ms_max: 1_000, ..Fetch::default() };
                 let (reply, payload): (FetchReply, _) = match self.clients[core].ask(Kind::Fetch, &fetch) {
-                    Answer::Reply(frame) => (frame.message().expect("a fetch's"), frame.payload),
+                    Answer::Reply(frame) => (frame.message().expect("a fetch response"), frame.payload),
                     other => panic!("fetch: {other:?}"),
                 };
                 assert!(reply.partitions[0].failure.is_none(), "{reply:?}");

@@ -121,8 +121,8 @@ impl Node {
             let _ = BufReader::new(stdout).read_line(&mut line);
             let _ = say.send(line);
         });
-        let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "nothing in time".into());
-        assert!(line.contains("listen"), "it did not start, and said: {line}\n{}", self.log());
+        let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "timed out".into());
+        assert!(line.contains("listen"), "server failed to start: {line}\n{}", self.log());
         self.base = self.resident();
     }
 
@@ -210,7 +210,7 @@ impl Node {
     pub(crate) fn check_memory(&self) {
         let (peak, bound) = (self.peak(), self.bound());
         println!("memory: at most {peak} of {} and {} before serving", self.memory, self.base);
-        assert!(peak <= bound, "it took {peak}, {} may be used, and it began with {}", self.memory, self.base);
+        assert!(peak <= bound, "peak RSS {peak} exceeds the budget of {} plus the baseline of {}", self.memory, self.base);
     }
 }
 
@@ -218,7 +218,7 @@ impl Node {
 pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !done() {
-        assert!(Instant::now() < until, "{what}: not in time");
+        assert!(Instant::now() < until, "{what}: timed out");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

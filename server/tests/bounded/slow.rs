@@ -59,7 +59,7 @@ fn slow_consumers() {
     }
     println!("{taken} bytes were taken in {rounds} rounds");
     assert!(taken > 0);
-    assert!(crowd.alive() > 0, "those who take something are not closed");
+    assert!(crowd.alive() > 0, "connections that make progress stay open");
     node.check_memory();
 }
 

@@ -90,7 +90,7 @@ impl Client {
     pub(crate) fn connect(address: &str) -> Self {
         let mut client = Self::silent(address);
         client.write(&hello());
-        assert!(matches!(client.answer(), Answer::Reply(_)), "a greeting");
+        assert!(matches!(client.answer(), Answer::Reply(_)), "handshake succeeds");
         client
     }
 
@@ -136,7 +136,7 @@ impl Client {
     /// Like `request`, but decodes the reply and panics on failure.
     pub(crate) fn get<M: Message + Default>(&mut self, kind: Kind, message: &impl Message) -> (M, BytesMut) {
         match self.ask(kind, message) {
-            Answer::Reply(frame) => (frame.message().expect("what was asked for"), frame.payload),
+            Answer::Reply(frame) => (frame.message().expect("a reply of the expected type"), frame.payload),
             other => panic!("{kind:?} from {:?}: {other:?}", self.stream.local_addr()),
         }
     }
@@ -152,7 +152,7 @@ impl Client {
     pub(crate) fn produce<B: AsRef<[u8]>>(&mut self, topic: &str, partition: u32, batches: &[B]) -> ProduceReply {
         self.write(&produce(topic, partition, batches));
         match self.answer() {
-            Answer::Reply(frame) => frame.message().expect("what was asked for"),
+            Answer::Reply(frame) => frame.message().expect("a produce reply"),
             other => panic!("produce from {:?}: {other:?}", self.stream.local_addr()),
         }
     }
@@ -194,12 +194,12 @@ impl Crowd {
         let mut crowd = Self::silent(node, count);
         let greeting = hello();
         for member in &mut crowd.members {
-            member.stream.write_all(&greeting).expect("a new socket takes so little");
+            member.stream.write_all(&greeting).expect("the handshake fits in the socket buffer");
         }
         for member in &mut crowd.members {
             let mut client = Client { stream: member.stream.try_clone().expect("a socket"), buf: BytesMut::new() };
             client.stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-            assert!(matches!(client.answer(), Answer::Reply(_)), "a greeting");
+            assert!(matches!(client.answer(), Answer::Reply(_)), "handshake succeeds");
         }
         crowd.members.iter().for_each(|m| m.stream.set_nonblocking(true).expect("a socket"));
         crowd

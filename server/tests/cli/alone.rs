@@ -141,7 +141,7 @@ fn doctor_runs_all_checks() {
     for name in ["kernel", "io_uring", "locked memory", "open files", "clock", "disk", "direct I/O", "sync latency"] {
         assert!(checks.iter().any(|c| c["name"].as_str().is_some_and(|n| n.contains(name))), "{name}: {checks:?}");
     }
-    assert_eq!(fs::read_dir(dir.path()).expect("it is still there").count(), 0, "what it wrote is gone");
+    assert_eq!(fs::read_dir(dir.path()).expect("it is still there").count(), 0, "temporary files are removed");
 }
 
 #[test]

@@ -183,7 +183,7 @@ fn range_is_replayed_into_a_file_and_into_a_topic() {
     let path = dir.path().join("out").display().to_string();
     let told = at.run(&["replay", "from", "--from", "100", "--to", "900", "--output", &path]).ok();
     assert!(told.err.contains("800 records"), "{told:?}");
-    assert!(fs::read_to_string(&path).expect("written") == lines[100..900].join("\n") + "\n", "another stretch");
+    assert!(fs::read_to_string(&path).expect("written") == lines[100..900].join("\n") + "\n", "wrong range");
     let told = at.json(&["replay", "from", "--into", "into", "--rate", "100000/s"]);
     assert_eq!(told[0]["records"], 1_000);
     assert!(at.run(&["replay", "into"]).ok().out == lines.join("\n") + "\n", "other records");

@@ -33,7 +33,7 @@ fn spoil(files: &[PathBuf], at: i64) {
 async fn fill(producer: &Producer, numbers: std::ops::Range<u64>) {
     for n in numbers {
         let value = format!("{n:0400}");
-        producer.send(ProducerRecord::to("t").key(n.to_string().as_bytes()).value(value.as_bytes())).await.expect("handed over");
+        producer.send(ProducerRecord::to("t").key(n.to_string().as_bytes()).value(value.as_bytes())).await.expect("enqueued");
     }
     producer.flush().await.expect("delivered");
 }

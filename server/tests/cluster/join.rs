@@ -8,7 +8,7 @@ use millpond_wire::messages::NodeChange;
 fn refused(node: &mut Node) -> String {
     let before = node.said().len();
     let ready = node.launch().recv().unwrap_or_default();
-    assert_eq!(ready, "", "it serves");
+    assert_eq!(ready, "", "the node must not start");
     let ended = node.child.take().expect("it was started").wait().expect("it ends");
     assert_eq!(ended.code(), Some(1), "{}", node.said());
     node.said().split_off(before)
@@ -119,7 +119,7 @@ async fn a_cluster_shrinks_to_one_node() {
     everywhere(&client, 3).await;
     for id in [1, 2] {
         client.admin().alter_node(id, NodeChange::Leave).await.expect("known");
-        until("it has nothing", || async {
+        until("the node has no replicas", || async {
             let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
             let left = is.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id)).map_or(0, |n| n.replicas);
             if left == 0 { Ok(()) } else { Err(format!("{is:?}")) }

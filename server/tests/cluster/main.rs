@@ -42,7 +42,7 @@ async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut look: i
     loop {
         match look().await {
             Ok(found) => return found,
-            Err(why) => assert!(Instant::now() < end, "{what}: not in time: {why}"),
+            Err(why) => assert!(Instant::now() < end, "{what}: timed out: {why}"),
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -50,7 +50,7 @@ async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut look: i
 
 /// Waits until all nodes are up and every partition has a leader and all its replicas.
 async fn whole(client: &Client, nodes: usize) -> DescribeClusterReply {
-    until("the cluster is whole", || async {
+    until("the cluster is healthy", || async {
         let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
         let well = is.nodes.len() == nodes && is.nodes.iter().all(|n| n.up) && is.leaderless.is_empty() && is.under_replicated.is_empty();
         if well { Ok(is) } else { Err(format!("{is:?}")) }
@@ -89,15 +89,15 @@ async fn numbers(client: &Client, name: &str) -> Vec<u64> {
 
 async fn send(producer: &Producer, name: &str, numbers: impl Iterator<Item = u64>) {
     for n in numbers {
-        producer.send(ProducerRecord::to(name).key(n.to_string().as_bytes()).value(n.to_string().as_bytes())).await.expect("handed over");
+        producer.send(ProducerRecord::to(name).key(n.to_string().as_bytes()).value(n.to_string().as_bytes())).await.expect("enqueued");
     }
 }
 
 /// Asserts that `found` contains each of `0..count` exactly once.
 fn exactly(mut found: Vec<u64>, count: u64) {
     found.sort_unstable();
-    assert_eq!(found.len() as u64, count, "some are missing or there twice");
-    assert!(found.iter().copied().eq(0..count), "others are there");
+    assert_eq!(found.len() as u64, count, "records are missing or duplicated");
+    assert!(found.iter().copied().eq(0..count), "unexpected records");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +192,7 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     let producer = alone.producer().build().await.expect("built");
     send(&producer, "t", 0..4_000).await;
     producer.close().await.expect("delivered");
-    assert!(topic(&alone, "t").await.0.partitions.iter().all(|p| p.replicas.is_empty()), "there is nobody else");
+    assert!(topic(&alone, "t").await.0.partitions.iter().all(|p| p.replicas.is_empty()), "partitions are unreplicated");
     for _ in 0..3 {
         let next = Node::join(&nodes[0]);
         nodes.push(next);
@@ -256,7 +256,7 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
     })
     .await;
     nodes[0].kill();
-    assert!(read(client).await == before, "the others have something else");
+    assert!(read(client).await == before, "the new replicas have different records");
 }
 
 /// Restarts the nodes one at a time under load.
@@ -277,7 +277,7 @@ async fn rolling_restart_is_transparent_to_clients() {
             if leads == Some(0) { Ok(()) } else { Err(format!("{is:?}")) }
         })
         .await;
-        until("everybody knows", || async {
+        until("metadata shows the new leaders", || async {
             let leaders = topic(&client, "t").await.1;
             if leaders.contains(&id) { Err(format!("{leaders:?}")) } else { Ok(()) }
         })
@@ -289,7 +289,7 @@ async fn rolling_restart_is_transparent_to_clients() {
         node.serve();
         sent += 2_000;
         let is = whole(&client, 3).await;
-        assert!(is.nodes.iter().all(|n| n.node.as_ref().is_some_and(|n| n.state == "in")), "a start undoes it: {is:?}");
+        assert!(is.nodes.iter().all(|n| n.node.as_ref().is_some_and(|n| n.state == "in")), "a restart clears the drained state: {is:?}");
     }
     producer.close().await.expect("delivered");
     exactly(numbers(&client, "t").await, sent);
@@ -334,7 +334,7 @@ async fn a_lost_disk_is_replaced_by_one_command() {
     new.serve();
     nodes[1] = new;
     send(&producer, "t", 10_000..15_000).await;
-    until("the other one is forgotten", || async {
+    until("the replaced node is removed", || async {
         let is = whole(&client, 3).await;
         let ids: Vec<u64> = is.nodes.iter().filter_map(|n| Some(n.node.as_ref()?.node_id)).collect();
         if ids == [1, 3, 4] { Ok(()) } else { Err(format!("{ids:?}")) }
@@ -378,11 +378,11 @@ async fn unknown_and_removed_nodes_are_rejected() {
     let refused = client.admin().alter_node(2, NodeChange::Remove).await.expect_err("it has replicas");
     assert_eq!(refused.code(), Some(Code::InvalidArgument), "{refused}");
     client.admin().alter_node(2, NodeChange::Leave).await.expect("known");
-    until("it has nothing", || async { client.admin().alter_node(2, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
+    until("the node has no replicas", || async { client.admin().alter_node(2, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
     let mut gone = nodes.pop().expect("two");
     gone.kill();
     gone.launch();
-    until("it says that it was taken out", || async {
+    until("the node logs that it was removed", || async {
         let said = gone.said();
         if said.contains("taken out of its cluster") { Ok(()) } else { Err(said) }
     })
@@ -444,12 +444,12 @@ async fn history_is_read_from_the_own_rack() {
     producer.close().await.expect("delivered");
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
     let beside = Client::builder().bootstrap(&all.join(",")).rack("c").connect().await.expect("one serves");
-    let is = beside.metadata(&["t"]).await.expect("told");
+    let is = beside.metadata(&["t"]).await.expect("metadata");
     for partition in &is.topics[0].partitions {
         let leader = is.endpoints[partition.endpoint as usize].node_id;
         let near = partition.near.map(|at| is.endpoints[at as usize].clone());
         assert_eq!(near.as_ref().map(|at| at.node_id), Some(3).filter(|_| leader != 3), "{partition:?}");
-        assert!(near.is_none_or(|at| at.core == is.endpoints[partition.endpoint as usize].core), "homes of one number");
+        assert!(near.is_none_or(|at| at.core == is.endpoints[partition.endpoint as usize].core), "replicas use the same log directory index");
     }
     let near = is.topics[0].partitions.iter().filter(|p| p.near.is_some()).count();
     assert!(near > 0, "others lead something");
@@ -497,7 +497,7 @@ async fn unclean_recovery_restores_data_from_one_disk() {
     assert!(well && recovered.contains(r#""recovered":true"#) && !recovered.contains(r#""recovered":false"#), "{recovered}");
     left.serve();
     let client = client(std::slice::from_ref(&left)).await;
-    until("what it had is there", || async {
+    until("the recovered topic is readable", || async {
         let found = client.replay("t").records().await.map_err(|e| e.to_string());
         drop(found?);
         Ok(())
@@ -513,7 +513,7 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         client.admin().alter_node(lost, NodeChange::Leave).await.expect("known");
     }
     for lost in [1, 2] {
-        until("it has nothing", || async { client.admin().alter_node(lost, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
+        until("the node has no replicas", || async { client.admin().alter_node(lost, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
     }
     until("a topic that has fewer replicas than it was created with is reported", || async {
         let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;

@@ -19,7 +19,7 @@ impl Node {
         if let Some(mut child) = self.child.take() {
             let asked = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
             assert!(asked.expect("kill is there").success());
-            assert!(child.wait().expect("it was started").success(), "it stops as asked");
+            assert!(child.wait().expect("it was started").success(), "clean shutdown");
         }
     }
 

@@ -48,11 +48,11 @@ fn init(raw: &mut Raw, id: &str, (producer, epoch): (i64, i16)) -> (i16, i64, i1
     let asked = asked.with_transaction_timeout_ms(60_000).with_producer_id(ProducerId(producer)).with_producer_epoch(epoch);
     let end = Instant::now() + PATIENCE;
     loop {
-        let told = raw.call(4, &asked).expect("an answer");
+        let told = raw.call(4, &asked).expect("a response");
         if ![COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, CONCURRENT_TRANSACTIONS].contains(&told.error_code) {
             return (told.error_code, told.producer_id.0, told.producer_epoch);
         }
-        assert!(Instant::now() < end, "the coordinator has no time: {told:?}");
+        assert!(Instant::now() < end, "timed out waiting for the coordinator: {told:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -67,7 +67,7 @@ impl Client {
     fn connect(server: &str) -> Self {
         let mut raw = Raw::connect(server);
         let wanted = CreatableTopic::default().with_name(topic()).with_num_partitions(1).with_replication_factor(1);
-        raw.call(5, &CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(10_000)).expect("an answer");
+        raw.call(5, &CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(10_000)).expect("a response");
         let (code, id, epoch) = init(&mut raw, "commits", (-1, -1));
         assert_eq!(code, NONE);
         Self { raw, producer: (ProducerId(id), epoch) }
@@ -77,7 +77,7 @@ impl Client {
         let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset).with_committed_metadata(Some(text("kept")));
         let topic = OffsetCommitRequestTopic::default().with_name(topic()).with_partitions(vec![partition]);
         let asked = OffsetCommitRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
-        let told = self.raw.call(version, &asked.with_generation_id_or_member_epoch(epoch).with_topics(vec![topic])).expect("an answer");
+        let told = self.raw.call(version, &asked.with_generation_id_or_member_epoch(epoch).with_topics(vec![topic])).expect("a response");
         told.topics[0].partitions[0].error_code
     }
 
@@ -85,13 +85,13 @@ impl Client {
         let id = TransactionalId(text("commits"));
         let (producer, producer_epoch) = self.producer;
         let asked = AddOffsetsToTxnRequest::default().with_transactional_id(id.clone()).with_group_id(GroupId(text(group)));
-        let added = self.raw.call(3, &asked.with_producer_id(producer).with_producer_epoch(producer_epoch)).expect("an answer");
+        let added = self.raw.call(3, &asked.with_producer_id(producer).with_producer_epoch(producer_epoch)).expect("a response");
         assert_eq!(added.error_code, NONE);
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default().with_name(topic()).with_partitions(vec![partition]);
         let asked = TxnOffsetCommitRequest::default().with_transactional_id(id).with_group_id(GroupId(text(group)));
         let asked = asked.with_producer_id(producer).with_producer_epoch(producer_epoch).with_topics(vec![topic]);
-        let told = self.raw.call(3, &asked.with_member_id(text(member)).with_generation_id(epoch)).expect("an answer");
+        let told = self.raw.call(3, &asked.with_member_id(text(member)).with_generation_id(epoch)).expect("a response");
         told.topics[0].partitions[0].error_code
     }
 
@@ -103,7 +103,7 @@ impl Client {
     fn fetch(&mut self, group: &str) -> (i64, String) {
         let topics = OffsetFetchRequestTopics::default().with_name(topic()).with_partition_indexes(vec![0]);
         let wanted = OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(Some(vec![topics]));
-        let told = self.raw.call(9, &OffsetFetchRequest::default().with_groups(vec![wanted.with_member_epoch(-1)])).expect("an answer");
+        let told = self.raw.call(9, &OffsetFetchRequest::default().with_groups(vec![wanted.with_member_epoch(-1)])).expect("a response");
         assert_eq!(told.groups[0].error_code, NONE);
         let partition = &told.groups[0].topics[0].partitions[0];
         assert_eq!(partition.error_code, NONE);
@@ -114,7 +114,7 @@ impl Client {
         let partition = OffsetDeleteRequestPartition::default().with_partition_index(0);
         let topic = OffsetDeleteRequestTopic::default().with_name(topic()).with_partitions(vec![partition]);
         let asked = OffsetDeleteRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
-        let told = self.raw.call(0, &asked).expect("an answer");
+        let told = self.raw.call(0, &asked).expect("a response");
         (told.error_code, told.topics.first().map(|topic| topic.partitions[0].error_code))
     }
 
@@ -123,7 +123,7 @@ impl Client {
         let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
         let asked = JoinGroupRequest::default().with_group_id(GroupId(text(group))).with_protocol_type(text("consumer"));
         let asked = asked.with_protocols(vec![protocol]).with_session_timeout_ms(30_000).with_rebalance_timeout_ms(30_000);
-        let joined = self.raw.call(3, &asked).expect("an answer");
+        let joined = self.raw.call(3, &asked).expect("a response");
         assert_eq!(joined.error_code, NONE);
         (joined.member_id.to_string(), joined.generation_id)
     }
@@ -131,21 +131,21 @@ impl Client {
     fn sync(&mut self, group: &str, (member, generation): (&str, i32)) {
         let part = SyncGroupRequestAssignment::default().with_member_id(text(member));
         let asked = SyncGroupRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
-        let synced = self.raw.call(3, &asked.with_generation_id(generation).with_assignments(vec![part])).expect("an answer");
+        let synced = self.raw.call(3, &asked.with_generation_id(generation).with_assignments(vec![part])).expect("a response");
         assert_eq!(synced.error_code, NONE);
     }
 
     fn leave(&mut self, group: &str, member: &str) {
         let one = MemberIdentity::default().with_member_id(text(member));
         let left = self.raw.call(4, &LeaveGroupRequest::default().with_group_id(GroupId(text(group))).with_members(vec![one]));
-        assert_eq!(left.expect("an answer").members[0].error_code, NONE);
+        assert_eq!(left.expect("a response").members[0].error_code, NONE);
     }
 
     /// Sends a KIP-848 heartbeat and returns the member epoch.
     fn beat(&mut self, group: &str, member: &str, epoch: i32) -> i32 {
         let asked = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
         let asked = asked.with_member_epoch(epoch).with_rebalance_timeout_ms(30_000).with_topic_partitions(Some(Vec::new()));
-        let told = self.raw.call(0, &asked.with_subscribed_topic_names(Some(vec![topic()]))).expect("an answer");
+        let told = self.raw.call(0, &asked.with_subscribed_topic_names(Some(vec![topic()]))).expect("a response");
         assert_eq!(told.error_code, NONE, "{:?}", told.error_message);
         told.member_epoch
     }
@@ -161,7 +161,7 @@ pub(crate) fn members_and_others_commit_as_kafka_has_it(server: &str) {
     }
 
     let (member, generation) = c.join("classic");
-    assert_eq!(c.both("classic", (&member, generation)), (REBALANCE_IN_PROGRESS, NONE), "nobody has its partitions yet");
+    assert_eq!(c.both("classic", (&member, generation)), (REBALANCE_IN_PROGRESS, NONE), "partitions are not assigned yet");
     c.sync("classic", (&member, generation));
     assert_eq!(c.both("classic", (&member, generation)), (NONE, NONE));
     assert_eq!(c.both("classic", (&member, generation + 1)), (ILLEGAL_GENERATION, ILLEGAL_GENERATION));
@@ -208,12 +208,12 @@ pub(crate) fn producers_begin_anew_as_kafka_has_it(server: &str) {
     assert_eq!((code, epoch), (NONE, 0));
     assert_eq!(init(&mut raw, "anew", (1 << 40, 3)), (PRODUCER_FENCED, -1, -1), "it is known by now");
     assert_eq!(init(&mut raw, "anew", (id, 0)), (NONE, id, 1));
-    assert_eq!(init(&mut raw, "anew", (id, 0)), (NONE, id, 1), "the answer was lost");
+    assert_eq!(init(&mut raw, "anew", (id, 0)), (NONE, id, 1), "retry after a lost response");
     assert_eq!(init(&mut raw, "anew", none), (NONE, id, 2));
     assert_eq!(init(&mut raw, "anew", (id, 1)), (PRODUCER_FENCED, -1, -1));
     // Reinitializing aborts an open transaction and bumps the epoch.
     let asked = AddOffsetsToTxnRequest::default().with_transactional_id(TransactionalId(text("anew"))).with_group_id(GroupId(text("anew")));
-    let added = raw.call(3, &asked.with_producer_id(ProducerId(id)).with_producer_epoch(2)).expect("an answer");
+    let added = raw.call(3, &asked.with_producer_id(ProducerId(id)).with_producer_epoch(2)).expect("a response");
     assert_eq!(added.error_code, NONE);
     assert_eq!(init(&mut raw, "anew", (id, 2)), (NONE, id, 3));
 }

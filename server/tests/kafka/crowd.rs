@@ -171,7 +171,7 @@ impl Member {
                 MEMBER_ID_REQUIRED => id = joined.member_id.clone(),
                 REBALANCE_IN_PROGRESS => {}
                 code if AGAIN.contains(&code) => self.naps(Duration::from_millis(50)),
-                code => return self.wrong(format!("it may not join: {code}")),
+                code => return self.wrong(format!("JoinGroup failed: {code}")),
             }
             if joined.error_code != 0 {
                 continue;
@@ -187,7 +187,7 @@ impl Member {
             match synced.error_code {
                 0 => {}
                 REBALANCE_IN_PROGRESS => continue,
-                code => return self.wrong(format!("it has no part: {code}")),
+                code => return self.wrong(format!("SyncGroup failed: {code}")),
             }
             if self.reads(synced.assignment.iter().map(|p| u32::from(*p)).collect()) {
                 // Rejoin, so that the revoked partitions can be reassigned.
@@ -199,7 +199,7 @@ impl Member {
                 match self.raw.call(3, &beat).map(|beaten| beaten.error_code) {
                     Some(0) => {}
                     Some(REBALANCE_IN_PROGRESS) => break,
-                    other => return self.wrong(format!("it is no member any more: {other:?}")),
+                    other => return self.wrong(format!("Heartbeat failed: {other:?}")),
                 }
             }
         }
@@ -292,7 +292,7 @@ pub(crate) fn run(node: &Node, topic: &'static str, partitions: u32, sort: Sort)
     let taken = world.board().taken;
     // Each death and each join moves one member's share. Eager rebalancing would move ten times as many partitions.
     let part = partitions as usize / MEMBERS + 1;
-    assert!(taken <= 4 * part * DEATHS, "{taken} times a partition came to another reader");
+    assert!(taken <= 4 * part * DEATHS, "{taken} partition moves");
     for n in 0..threads.len() {
         world.board().dead.entry(n).or_insert(true);
     }

@@ -16,25 +16,25 @@ const UNKNOWN_TOPIC: i16 = 3;
 
 /// Returns the index in `nodes` of the catalog leader according to `server`. Node IDs start at 1, in join order.
 fn controller(server: &str) -> usize {
-    let told = Raw::connect(server).call(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).expect("an answer");
+    let told = Raw::connect(server).call(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).expect("a response");
     told.controller_id.0 as usize - 1
 }
 
 fn create(server: &str, topic: &'static str) -> i16 {
     let topic = CreatableTopic::default().with_name(name(topic)).with_num_partitions(1).with_replication_factor(3);
     let asked = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
-    Raw::connect(server).call(7, &asked).expect("an answer").topics[0].error_code
+    Raw::connect(server).call(7, &asked).expect("a response").topics[0].error_code
 }
 
 fn delete(server: &str, topic: &'static str) -> i16 {
     let asked = DeleteTopicsRequest::default().with_topic_names(vec![name(topic)]).with_timeout_ms(TIMEOUT_MS);
-    Raw::connect(server).call(5, &asked).expect("an answer").responses[0].error_code
+    Raw::connect(server).call(5, &asked).expect("a response").responses[0].error_code
 }
 
 fn is_there(server: &str, topic: &'static str) -> bool {
     let topic = MetadataRequestTopic::default().with_name(Some(name(topic)));
     let asked = MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false);
-    Raw::connect(server).call(12, &asked).expect("an answer").topics[0].error_code != UNKNOWN_TOPIC
+    Raw::connect(server).call(12, &asked).expect("a response").topics[0].error_code != UNKNOWN_TOPIC
 }
 
 /// Suspends a node with SIGSTOP.
@@ -58,10 +58,10 @@ pub(crate) fn a_leader_that_dies_leaves_no_doubt(mut nodes: Vec<Node>, servers: 
     // The requests are forwarded to the suspended leader and wait there while the other nodes elect a new one.
     let end = Instant::now() + PATIENCE;
     while controller(other) == leader {
-        assert!(Instant::now() < end, "nobody else comes to lead the catalog");
+        assert!(Instant::now() < end, "no new catalog leader was elected");
         std::thread::sleep(Duration::from_millis(20));
     }
     nodes[leader].kill();
-    assert_eq!(asked.map(|asked| asked.join().expect("an answer")), [NONE; 2]);
+    assert_eq!(asked.map(|asked| asked.join().expect("a response")), [NONE; 2]);
     assert!(is_there(other, "new") && !is_there(other, "old"));
 }

@@ -58,11 +58,11 @@ impl At {
     /// Returns the leader ID and epoch from Metadata, cross-checked with DescribeTopicPartitions.
     pub(crate) fn leader(&mut self) -> (i32, i32) {
         let topics = vec![MetadataRequestTopic::default().with_name(Some(name(self.topic)))];
-        let told = self.raw.call(12, &MetadataRequest::default().with_topics(Some(topics))).expect("an answer");
+        let told = self.raw.call(12, &MetadataRequest::default().with_topics(Some(topics))).expect("a response");
         let p = &told.topics[0].partitions[0];
         let asked = DescribeTopicPartitionsRequest::default().with_response_partition_limit(1);
         let asked = asked.with_topics(vec![TopicRequest::default().with_name(name(self.topic))]);
-        let again = self.raw.call(0, &asked).expect("an answer");
+        let again = self.raw.call(0, &asked).expect("a response");
         let again = &again.topics[0].partitions[0];
         assert!(again.leader_epoch >= p.leader_epoch, "{again:?} after {p:?}");
         (p.leader_id.0, p.leader_epoch)
@@ -90,7 +90,7 @@ impl At {
             let asked = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
             let end = Instant::now() + PATIENCE;
             loop {
-                let told = self.raw.call(9, &asked).expect("an answer");
+                let told = self.raw.call(9, &asked).expect("a response");
                 match told.responses[0].partition_responses[0].error_code {
                     NONE => break,
                     // The leader was only just elected.
@@ -107,7 +107,7 @@ impl At {
         let wanted = wanted.with_current_leader_epoch(epoch).with_last_fetched_epoch(last);
         let topic = FetchTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted]);
         let asked = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(50).with_min_bytes(1).with_max_bytes(1 << 20);
-        let told = self.raw.call(12, &asked.with_session_epoch(-1).with_topics(vec![topic])).expect("an answer");
+        let told = self.raw.call(12, &asked.with_session_epoch(-1).with_topics(vec![topic])).expect("a response");
         let p = &told.responses[0].partitions[0];
         let batches = p.records.clone().unwrap_or_default();
         let epochs = split(&batches).map(|batch| batch.expect("whole").0.leader_epoch).collect();
@@ -119,7 +119,7 @@ impl At {
     pub(crate) fn list(&mut self, time: i64, epoch: i32) -> (i16, i32, i64) {
         let wanted = ListOffsetsPartition::default().with_timestamp(time).with_current_leader_epoch(epoch);
         let topic = ListOffsetsTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
-        let told = self.raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("an answer");
+        let told = self.raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
         let p = &told.topics[0].partitions[0];
         (p.error_code, p.leader_epoch, p.offset)
     }
@@ -128,7 +128,7 @@ impl At {
     fn list_in(&mut self, version: i16) -> i64 {
         let topic = ListOffsetsTopic::default().with_name(name(self.topic));
         let topic = topic.with_partitions(vec![ListOffsetsPartition::default().with_timestamp(-1)]);
-        let told = self.raw.call(version, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("an answer");
+        let told = self.raw.call(version, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
         told.topics[0].partitions[0].offset
     }
 
@@ -138,7 +138,7 @@ impl At {
         for version in 2..=4 {
             let wanted = OffsetForLeaderPartition::default().with_leader_epoch(epoch).with_current_leader_epoch(known);
             let topics = vec![OffsetForLeaderTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted])];
-            let answer = self.raw.call(version, &OffsetForLeaderEpochRequest::default().with_topics(topics)).expect("an answer");
+            let answer = self.raw.call(version, &OffsetForLeaderEpochRequest::default().with_topics(topics)).expect("a response");
             let p = &answer.topics[0].partitions[0];
             told.push((p.error_code, p.leader_epoch, p.end_offset));
         }
@@ -152,8 +152,8 @@ impl At {
         let asked = OffsetCommitRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
         let asked = asked.with_generation_id_or_member_epoch(-1).with_topics(vec![topic]);
         let end = Instant::now() + PATIENCE;
-        while self.raw.call(9, &asked).expect("an answer").topics[0].partitions[0].error_code != NONE {
-            assert!(Instant::now() < end, "nobody looks after the group");
+        while self.raw.call(9, &asked).expect("a response").topics[0].partitions[0].error_code != NONE {
+            assert!(Instant::now() < end, "the group has no coordinator");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -162,7 +162,7 @@ impl At {
     fn committed_in(&mut self, version: i16, group: &'static str) -> i64 {
         let topics = vec![OffsetFetchRequestTopic::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
         let asked = OffsetFetchRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
-        let told = self.raw.call(version, &asked.with_topics(Some(topics))).expect("an answer");
+        let told = self.raw.call(version, &asked.with_topics(Some(topics))).expect("a response");
         told.topics[0].partitions[0].committed_offset
     }
 
@@ -171,7 +171,7 @@ impl At {
         let topics = vec![OffsetFetchRequestTopics::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
         let asked = OffsetFetchRequestGroup::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
         let asked = OffsetFetchRequest::default().with_groups(vec![asked.with_topics(Some(topics))]);
-        let told = self.raw.call(9, &asked).expect("an answer");
+        let told = self.raw.call(9, &asked).expect("a response");
         let p = &told.groups[0].topics[0].partitions[0];
         (p.committed_offset, p.committed_leader_epoch)
     }
@@ -181,19 +181,19 @@ impl At {
 pub(crate) fn of_a_node_that_is_alone(server: &str, topic: &'static str) {
     let mut at = At::new(server, topic);
     assert_eq!(at.leader(), (1, 1));
-    assert_eq!(at.end_of(1, 1), (NONE, -1, -1), "it has no records of any");
+    assert_eq!(at.end_of(1, 1), (NONE, -1, -1), "no epoch has records yet");
     at.produce(5);
     assert_eq!(at.fetch(0, 1, -1), (NONE, (-1, -1), vec![1; 5]));
-    assert_eq!(at.fetch(0, -1, -1), (NONE, (-1, -1), vec![1; 5]), "who does not know asks by any");
+    assert_eq!(at.fetch(0, -1, -1), (NONE, (-1, -1), vec![1; 5]), "epoch -1 skips the check");
     assert_eq!(at.fetch(0, 0, -1), (FENCED_LEADER_EPOCH, (-1, -1), vec![]));
-    assert_eq!(at.fetch(0, 2, -1), (NOT_LEADER_OR_FOLLOWER, (-1, -1), vec![]), "so that it looks at the metadata");
+    assert_eq!(at.fetch(0, 2, -1), (NOT_LEADER_OR_FOLLOWER, (-1, -1), vec![]), "makes the client refresh its metadata");
     assert_eq!(at.fetch(5, 0, -1).0, FENCED_LEADER_EPOCH, "at the end, too, where there is nothing to read");
     assert_eq!(at.fetch(3, 1, 1), (NONE, (-1, -1), vec![1; 2]));
-    assert_eq!(at.fetch(3, 1, 0), (NONE, (0, 0), vec![]), "of epoch 0 there is nothing");
-    assert_eq!(at.fetch(5, 1, 0), (NONE, (0, 0), vec![]), "nor for who has read all");
-    assert_eq!(at.fetch(3, 1, 2).0, OFFSET_OUT_OF_RANGE, "nobody knows of epoch 2");
+    assert_eq!(at.fetch(3, 1, 0), (NONE, (0, 0), vec![]), "epoch 0 has no records");
+    assert_eq!(at.fetch(5, 1, 0), (NONE, (0, 0), vec![]), "also at the end offset");
+    assert_eq!(at.fetch(3, 1, 2).0, OFFSET_OUT_OF_RANGE, "epoch 2 is unknown");
     assert_eq!((at.list(-1, 1), at.list(-2, -1), at.list(0, 1)), ((NONE, 1, 5), (NONE, 1, 0), (NONE, 1, 0)));
-    assert_eq!(at.list(i64::MAX, 1), (NONE, -1, -1), "no record is so young");
+    assert_eq!(at.list(i64::MAX, 1), (NONE, -1, -1), "no record has such a late timestamp");
     assert_eq!((at.list(-1, 0).0, at.list(-1, 2).0), (FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH));
     assert_eq!((at.end_of(1, 1), at.end_of(1, -1)), ((NONE, 1, 5), (NONE, 1, 5)));
     assert_eq!((at.end_of(0, 1), at.end_of(2, 1)), ((NONE, 0, 0), (NONE, -1, -1)));
@@ -201,14 +201,14 @@ pub(crate) fn of_a_node_that_is_alone(server: &str, topic: &'static str) {
     assert_eq!((at.end_of(1, 0).0, at.end_of(1, 2).0), (FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH));
     let partition = DeleteRecordsPartition::default().with_offset(2);
     let deleted = DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
-    at.raw.call(2, &DeleteRecordsRequest::default().with_topics(vec![deleted])).expect("an answer");
-    assert_eq!((at.end_of(0, 1), at.end_of(1, 1)), ((NONE, 0, 2), (NONE, 1, 5)), "the first that is left is of epoch 1");
+    at.raw.call(2, &DeleteRecordsRequest::default().with_topics(vec![deleted])).expect("a response");
+    assert_eq!((at.end_of(0, 1), at.end_of(1, 1)), ((NONE, 0, 2), (NONE, 1, 5)), "the first remaining record has epoch 1");
     for (offset, epoch) in [(3, 1), (4, -1), (5, 0)] {
         at.commit("epochs", offset, epoch);
         assert_eq!(at.committed("epochs"), (offset, epoch));
     }
     at.commit("epochs", 5, 1);
-    assert_eq!((at.list_in(1), at.committed_in(1, "epochs")), (5, 5), "versions that know of no epochs are answered without");
+    assert_eq!((at.list_in(1), at.committed_in(1, "epochs")), (5, 5), "versions without epochs still work");
     let mut nowhere = At::new(server, "nowhere");
     assert_eq!(nowhere.end_of(1, 1).0, UNKNOWN_TOPIC_OR_PARTITION);
 }

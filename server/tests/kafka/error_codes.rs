@@ -76,7 +76,7 @@ impl Broker {
     }
 
     fn call<R: kafka_protocol::protocol::Request>(&mut self, version: i16, request: &R) -> R::Response {
-        self.raw.call(version, request).expect("an answer")
+        self.raw.call(version, request).expect("a response")
     }
 
     fn create(&mut self, what: &str, expected: i16, topics: Vec<ct::CreatableTopic>, dry_run: bool) {
@@ -229,11 +229,11 @@ fn topic_auto_creation_follows_node_settings() {
         let mut raw = Raw::connect(&node.address());
         let wanted = md::MetadataRequestTopic::default().with_name(Some(topic("used")));
         let request = MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(true);
-        let used = raw.call(9, &request).expect("an answer").topics.remove(0);
+        let used = raw.call(9, &request).expect("a response").topics.remove(0);
         assert_eq!((used.error_code, used.partitions.len()), (expected, partitions), "{options:?}");
         let resource = dc::DescribeConfigsResource::default().with_resource_type(BROKER).with_resource_name(text("1"));
         let request = DescribeConfigsRequest::default().with_resources(vec![resource.with_configuration_keys(None)]);
-        let configs = raw.call(4, &request).expect("an answer").results.remove(0).configs;
+        let configs = raw.call(4, &request).expect("a response").results.remove(0).configs;
         let name = options[0].trim_start_matches("--").replace('-', ".");
         let set = configs.iter().find(|config| *config.name == *name).expect("it is described");
         assert!(set.value.as_deref() == Some(options[1]) && set.read_only && set.config_source == 4, "{set:?}");
@@ -398,7 +398,7 @@ fn quotas_and_users_are_administered_with_the_codes_of_kafka() {
     let mut broker = Broker::start();
     for (what, expected, entity, (key, value, remove)) in [
         ("a user's", NONE, vec![("user", "ann")], ("producer_byte_rate", 1000.0, false)),
-        ("nobody's", INVALID_REQUEST, vec![], ("producer_byte_rate", 1000.0, false)),
+        ("without an entity", INVALID_REQUEST, vec![], ("producer_byte_rate", 1000.0, false)),
         ("of an unknown kind", INVALID_REQUEST, vec![("planet", "x")], ("producer_byte_rate", 1000.0, false)),
         ("of a user without a name", INVALID_REQUEST, vec![("user", "")], ("producer_byte_rate", 1000.0, false)),
         ("of zero", INVALID_REQUEST, vec![("user", "ann")], ("producer_byte_rate", 0.0, false)),

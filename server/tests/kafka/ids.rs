@@ -41,7 +41,7 @@ impl Topic {
         let end = Instant::now() + PATIENCE;
         loop {
             let asked = MetadataRequest::default().with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(name(topic)))]));
-            let told = raw.call(12, &asked).expect("an answer");
+            let told = raw.call(12, &asked).expect("a response");
             let id = told.topics[0].topic_id;
             if told.topics[0].error_code == NONE && id != but && told.topics[0].partitions[0].leader_id.0 >= 0 {
                 return Self { name: topic, id };
@@ -57,9 +57,9 @@ impl Topic {
         let data = TopicProduceData::default().with_partition_data(vec![data]);
         let data = if version >= 13 { data.with_topic_id(self.id) } else { data.with_name(name(self.name)) };
         let asked = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000).with_topic_data(vec![data]);
-        let told = raw.call(version, &asked).expect("an answer");
+        let told = raw.call(version, &asked).expect("a response");
         let (topic, p) = (&told.responses[0], &told.responses[0].partition_responses[0]);
-        assert!(if version >= 13 { topic.topic_id == self.id } else { topic.name == name(self.name) }, "as it was asked for");
+        assert!(if version >= 13 { topic.topic_id == self.id } else { topic.name == name(self.name) }, "the response identifies the topic as the request did");
         let homes = told.node_endpoints.iter().map(|home| (home.node_id.0, format!("{}:{}", home.host, home.port)));
         (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), homes.collect())
     }
@@ -84,14 +84,14 @@ impl Topic {
         let forget = |one: &Self| ForgottenTopic::default().with_topic_id(one.id).with_partitions(vec![0]);
         let asked = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(wait).with_min_bytes(1).with_max_bytes(1 << 20);
         let asked = asked.with_forgotten_topics_data(forgotten.iter().map(forget).collect()).with_topics(vec![topic]);
-        raw.call(version, &asked.with_session_id(id).with_session_epoch(epoch)).expect("an answer")
+        raw.call(version, &asked.with_session_id(id).with_session_epoch(epoch)).expect("a response")
     }
 
     /// Fetches from offset 0 without a session. Returns the size of the records and the partition result.
     fn read(self, raw: &mut Raw, version: i16) -> (usize, Told) {
         let told = self.fetch(raw, version, (0, -1), &[]);
         let (topic, p) = (&told.responses[0], &told.responses[0].partitions[0]);
-        assert!(if version >= 13 { topic.topic_id == self.id } else { topic.topic == name(self.name) }, "as it was asked for");
+        assert!(if version >= 13 { topic.topic_id == self.id } else { topic.topic == name(self.name) }, "the response identifies the topic as the request did");
         let homes = told.node_endpoints.iter().map(|home| (home.node_id.0, format!("{}:{}", home.host, home.port)));
         let told = (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), homes.collect());
         (p.records.as_ref().map_or(0, bytes::Bytes::len), told)
@@ -125,7 +125,7 @@ pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again:
     again();
     let new = Topic::of(&mut raw, topic, old.id);
     assert_eq!(new.produce(&mut raw, 13), fine);
-    assert_eq!(waits.join().expect("an answer"), [(old.id, UNKNOWN_TOPIC_ID, false)]);
+    assert_eq!(waits.join().expect("a response"), [(old.id, UNKNOWN_TOPIC_ID, false)]);
     let unknown = (UNKNOWN_TOPIC_ID, (-1, -1), vec![]);
     let nobodys = Topic { name: topic, id: Uuid::from_u128(7) };
     for gone in [old, nobodys, Topic { id: Uuid::nil(), ..old }] {

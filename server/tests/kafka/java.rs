@@ -29,7 +29,7 @@ impl Programs {
 
     fn build(self) {
         static BUILT: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-        let mut built = BUILT.lock().expect("whoever failed before has said so");
+        let mut built = BUILT.lock().expect("no earlier build failed");
         if built.contains(self.0) {
             return;
         }

@@ -46,7 +46,7 @@ impl Tx {
     fn begin(address: &str, id: &'static str, topic: &'static str) -> Self {
         let mut raw = Raw::connect(address);
         let asked = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(StrBytes::from_static_str(id))));
-        let begun = raw.call(4, &asked.with_transaction_timeout_ms(60_000)).expect("an answer");
+        let begun = raw.call(4, &asked.with_transaction_timeout_ms(60_000)).expect("a response");
         assert_eq!(begun.error_code, NONE);
         Self { raw, id, topic, producer: begun.producer_id.0, epoch: begun.producer_epoch }
     }
@@ -58,7 +58,7 @@ impl Tx {
             .with_v3_and_below_producer_id(ProducerId(self.producer))
             .with_v3_and_below_producer_epoch(self.epoch)
             .with_v3_and_below_topics(vec![topic]);
-        let added = self.raw.call(3, &asked).expect("an answer");
+        let added = self.raw.call(3, &asked).expect("a response");
         added.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
     }
 
@@ -73,7 +73,7 @@ impl Tx {
         let topic = TopicProduceData::default().with_name(name(self.topic)).with_partition_data(vec![data]);
         let asked = ProduceRequest::default().with_transactional_id(Some(TransactionalId(StrBytes::from_static_str(self.id))));
         let asked = asked.with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
-        let told = self.raw.call(9, &asked).expect("an answer");
+        let told = self.raw.call(9, &asked).expect("a response");
         let told = &told.responses[0].partition_responses[0];
         (told.error_code, told.base_offset)
     }
@@ -81,7 +81,7 @@ impl Tx {
     fn end(&mut self, commit: bool) -> i16 {
         let asked = EndTxnRequest::default().with_transactional_id(TransactionalId(StrBytes::from_static_str(self.id)));
         let asked = asked.with_producer_id(ProducerId(self.producer)).with_producer_epoch(self.epoch).with_committed(commit);
-        self.raw.call(3, &asked).expect("an answer").error_code
+        self.raw.call(3, &asked).expect("a response").error_code
     }
 }
 
@@ -100,7 +100,7 @@ pub(crate) async fn native_clients_read_what_was_committed(address: &str, client
     let producer = client.producer().build().await.expect("built");
     producer.send(ProducerRecord::to(topic).value(b"plain")).await.expect("sent").await.expect("delivered");
     let (committed, all) = (vec![(0, "one"), (5, "two")], vec![0, 1, 3, 5, 7, 8, 9]);
-    assert_eq!(replayed(client.replay(topic)).await, as_text(&committed), "the stretch ends before what is open");
+    assert_eq!(replayed(client.replay(topic)).await, as_text(&committed), "the replay ends at the last stable offset");
     let offsets = |records: Vec<(u64, String)>| records.into_iter().map(|(offset, _)| offset).collect::<Vec<_>>();
     assert_eq!(offsets(replayed(client.replay(topic).isolation(Isolation::ReadUncommitted)).await), all);
 
@@ -109,8 +109,8 @@ pub(crate) async fn native_clients_read_what_was_committed(address: &str, client
     let mut group = consumer().group("natives").build().await.expect("built");
     assert_eq!(polled(&mut follows, 2).await, as_text(&committed));
     assert_eq!(polled(&mut group, 2).await, as_text(&committed));
-    assert!(follows.poll(1, Duration::from_secs(1)).await.expect("polled").is_empty(), "before what is open ends");
-    assert_eq!((follows.position(topic, 0), follows.lag()), (Some(7), Some(0)), "past a marker, and not behind");
+    assert!(follows.poll(1, Duration::from_secs(1)).await.expect("polled").is_empty(), "no records while the transaction is open");
+    assert_eq!((follows.position(topic, 0), follows.lag()), (Some(7), Some(0)), "past the marker, with no lag");
     let mut every = consumer().isolation(Isolation::ReadUncommitted).build().await.expect("built");
     assert_eq!(offsets(polled(&mut every, 7).await), all);
 
@@ -169,19 +169,19 @@ pub(crate) fn nobody_tears_a_transaction(address: &str, topic: &'static str) {
             let topic = WritableTxnMarkerTopic::default().with_name(name(topic)).with_partition_indexes(vec![partition]);
             let marker = WritableTxnMarker::default().with_producer_id(ProducerId(producer)).with_producer_epoch(epoch);
             let marker = marker.with_coordinator_epoch(number).with_transaction_result(commit).with_topics(vec![topic]);
-            let told = raw.call(1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).expect("an answer");
+            let told = raw.call(1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).expect("a response");
             told.markers[0].topics[0].partitions[0].error_code
         }
     };
     let epoch = tx.epoch;
-    assert_eq!(mark(topic, 0, epoch, 0, false), NONE, "nothing is known of it here, and nothing open");
+    assert_eq!(mark(topic, 0, epoch, 0, false), NONE, "the producer is unknown to the partition and has no open transaction");
     assert_eq!((tx.add(), tx.produce(0)), (NONE, (NONE, 0)));
     assert_eq!(mark(topic, 0, epoch, 0, false), INVALID_TXN_STATE, "it is open");
     assert_eq!(mark(topic, 0, epoch, 0, true), INVALID_REQUEST);
     assert_eq!([mark(topic, 0, epoch - 1, 0, false), mark(topic, 0, epoch + 1, 0, false)], [INVALID_PRODUCER_EPOCH; 2]);
     assert_eq!([mark(topic, 9, epoch, 0, false), mark("nowhere", 0, epoch, 0, false)], [UNKNOWN_TOPIC_OR_PARTITION; 2]);
     assert_eq!([mark("__consumer_offsets", 0, epoch, 0, false), mark("__meta", 0, epoch, 0, false)], [INVALID_TOPIC; 2]);
-    assert_eq!((tx.produce(1), tx.end(true)), ((NONE, 1), NONE), "it goes on");
+    assert_eq!((tx.produce(1), tx.end(true)), ((NONE, 1), NONE), "the transaction continues");
     assert_eq!(mark(topic, 0, epoch, 0, false), TRANSACTION_COORDINATOR_FENCED, "one has ended since");
     assert_eq!(mark(topic, 0, epoch, 1, false), NONE, "nothing is open");
     assert_eq!(stable(&mut tx.raw, topic), 3, "two records, and the one marker");
@@ -197,14 +197,14 @@ fn stable(raw: &mut Raw, topic: &'static str) -> i64 {
     let partition = ListOffsetsPartition::default().with_partition_index(0).with_timestamp(-1);
     let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
     let asked = ListOffsetsRequest::default().with_isolation_level(COMMITTED).with_topics(vec![topic]);
-    raw.call(7, &asked).expect("an answer").topics[0].partitions[0].offset
+    raw.call(7, &asked).expect("a response").topics[0].partitions[0].offset
 }
 
 fn fetch(raw: &mut Raw, topic: &'static str, min_bytes: i32) -> FetchResponse {
     let partition = FetchPartition::default().with_partition(0).with_fetch_offset(0).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
     let asked = FetchRequest::default().with_isolation_level(COMMITTED).with_max_wait_ms(5_000).with_min_bytes(min_bytes);
-    raw.call(11, &asked.with_max_bytes(1 << 20).with_topics(vec![topic])).expect("an answer")
+    raw.call(11, &asked.with_max_bytes(1 << 20).with_topics(vec![topic])).expect("a response")
 }
 
 pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, topic: &'static str) {
@@ -216,8 +216,8 @@ pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, top
     assert_eq!(tx.end(true), NONE);
     assert_eq!(stable(&mut tx.raw, topic), 2, "the record and its marker");
     assert_eq!(tx.produce(1), (INVALID_TXN_STATE, -1), "its transaction has ended");
-    assert_eq!(tx.end(true), NONE, "it is asked again");
-    assert_eq!(tx.end(false), INVALID_TXN_STATE, "it is decided");
+    assert_eq!(tx.end(true), NONE, "EndTxn is retried");
+    assert_eq!(tx.end(false), INVALID_TXN_STATE, "already committed");
     assert_eq!(stable(&mut tx.raw, topic), 2);
     // The next transaction, with the same epoch.
     assert_eq!(tx.add(), NONE);
@@ -236,7 +236,7 @@ pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, top
     let told = fetch(&mut next.raw, topic, 1);
     let partition = &told.responses[0].partitions[0];
     assert_eq!((partition.error_code, partition.high_watermark, partition.last_stable_offset), (NONE, 6, 6));
-    let aborted = partition.aborted_transactions.as_ref().expect("it is told");
+    let aborted = partition.aborted_transactions.as_ref().expect("aborted transactions are listed");
     assert_eq!(aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(), [(tx.producer, 2)]);
     assert_eq!(markers(partition.records.as_ref().expect("records")), [(1, true), (3, false), (5, true)]);
 }
@@ -255,7 +255,7 @@ pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str)
     assert_eq!((first.add(), first.produce(0)), (NONE, (NONE, 0)));
     assert_eq!((second.add(), second.produce(0)), (NONE, (NONE, 1)));
     assert_eq!((first.produce(1), first.end(false)), ((NONE, 2), NONE));
-    assert_eq!(stable(&mut first.raw, topic), 1, "before what is open");
+    assert_eq!(stable(&mut first.raw, topic), 1, "start of the open transaction");
     let reader = std::thread::spawn({
         let mut raw = Raw::connect(address);
         // `min_bytes` is never reached, so the fetch waits until it times out.
@@ -264,10 +264,10 @@ pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str)
     // Let the fetch read the available records first.
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(second.end(true), NONE);
-    let told = reader.join().expect("an answer");
+    let told = reader.join().expect("a response");
     let partition = &told.responses[0].partitions[0];
     assert_eq!(partition.last_stable_offset, 5);
-    let aborted = partition.aborted_transactions.as_ref().expect("it is told");
+    let aborted = partition.aborted_transactions.as_ref().expect("aborted transactions are listed");
     assert_eq!(aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(), [(first.producer, 0)]);
 }
 

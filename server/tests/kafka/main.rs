@@ -11,7 +11,7 @@ mod java;
 mod kcat;
 mod late;
 #[path = "../cluster/member.rs"]
-#[expect(dead_code, reason = "these nodes are killed, and not asked anything")]
+#[expect(dead_code, reason = "these tests use only some of the cluster helpers")]
 mod member;
 #[path = "../native/node.rs"]
 mod node;
@@ -43,7 +43,7 @@ async fn client(node: &Node) -> Client {
 async fn whole(client: &Client) {
     let end = Instant::now() + Duration::from_secs(60);
     while client.admin().describe_cluster().await.is_ok_and(|is| is.nodes.iter().any(|n| n.replicas < is.partitions)) {
-        assert!(Instant::now() < end, "the cluster is not whole in time");
+        assert!(Instant::now() < end, "timed out waiting for full replication");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -374,15 +374,15 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
     assert_eq!((at.end_of(old, new), at.end_of(new, new)), ((epochs::NONE, old, 5), (epochs::NONE, new, 8)));
     assert_eq!(at.end_of(new + 1, new), (epochs::NONE, -1, -1));
     assert!(matches!(at.end_of(old - 1, new), (epochs::NONE, epoch, 0) if epoch < old), "it has no records of earlier ones");
-    assert_eq!(at.end_of(new - 1, new), (epochs::NONE, old, 5), "the newest up to it");
+    assert_eq!(at.end_of(new - 1, new), (epochs::NONE, old, 5), "the latest epoch up to the requested one");
     assert_eq!(at.fetch(6, new, old), (epochs::NONE, (old, 5), vec![]), "no record of that epoch was there");
     assert_eq!(at.fetch(5, new, old), (epochs::NONE, (-1, -1), vec![new; 3]));
-    assert_eq!(at.now, (-1, -1), "nothing of that where all is well");
+    assert_eq!(at.now, (-1, -1), "no leader hint on success");
     let other = rest.iter().find(|server| ***server != servers[now.0 as usize - 1]).expect("there are two");
     let mut follower = epochs::At::new(other, "everywhere");
     assert_eq!(follower.end_of(old, new).0, epochs::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(follower.fetch(0, new, -1).0, epochs::NOT_LEADER_OR_FOLLOWER);
-    assert_eq!(follower.now, now, "it says who leads instead");
+    assert_eq!(follower.now, now, "the follower returns a leader hint");
     ids::who_leads_is_told(other, "everywhere", now, &servers[now.0 as usize - 1]);
     // A restarted node learns the new epoch, and epochs survive a restart of all nodes.
     nodes[before.0 as usize - 1].serve();
@@ -399,9 +399,9 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
     // Try all nodes, since leadership may be moving to the preferred leader.
     let ends = [old, new].map(|epoch| {
         let mut asked = servers.iter().cycle().take(3 * 1_000).map(|server| epochs::At::new(server, "everywhere").end_of(epoch, -1));
-        asked.find(|told| told.0 == epochs::NONE).expect("somebody leads")
+        asked.find(|told| told.0 == epochs::NONE).expect("a leader")
     });
-    assert_eq!(ends, [(epochs::NONE, old, 5), (epochs::NONE, new, 8)], "a start has found the same");
+    assert_eq!(ends, [(epochs::NONE, old, 5), (epochs::NONE, new, 8)], "epoch end offsets survive a restart");
     for client in ["java", "librdkafka"] {
         let mut gone = 0;
         let mut kill = |said: &str| {
@@ -467,13 +467,13 @@ async fn kip_848_assignment_stays_exclusive_under_churn() {
     client(&node).await.admin().create_topic(NewTopic::new("wide").partitions(PARTITIONS)).await.expect("created");
     let mut raw = Raw::connect(&node.address());
     let named = MetadataRequestTopic::default().with_name(Some(TopicName(StrBytes::from_static_str("wide"))));
-    let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![named]))).expect("an answer");
+    let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![named]))).expect("a response");
     let topic_id = told.topics[0].topic_id;
     assert!(!topic_id.is_nil());
     // Lookup by ID finds the topic, and fails for an unknown ID.
     let by_id = |id| MetadataRequestTopic::default().with_topic_id(id).with_name(None);
     let strange = TryFrom::try_from(vec![7; 16]).expect("sixteen bytes");
-    let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(strange)]))).expect("an answer");
+    let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(strange)]))).expect("a response");
     assert_eq!(told.topics[0].name.as_ref().map(|name| name.as_str()), Some("wide"));
     assert_eq!(told.topics[0].partitions.len(), PARTITIONS as usize);
     assert_eq!((told.topics[1].error_code, &told.topics[1].name), (100, &None));
@@ -501,7 +501,7 @@ async fn kcat_group_resumes_after_a_kill() {
     node.serve();
     kcat.produce(&["-t", "numbers"], "100\n101\n");
     assert_eq!(kcat.group("cats", &["numbers"]), "100\n101\n");
-    let described = client(&node).await.admin().describe_group("cats").await.expect("it has positions");
+    let described = client(&node).await.admin().describe_group("cats").await.expect("the group has committed offsets");
     assert_eq!(described.positions.iter().filter_map(|at| at.position.as_ref()).map(|p| p.offset).sum::<u64>(), 102);
 }
 
@@ -518,14 +518,14 @@ fn responses_are_in_request_order() {
         raw.send(&[*byte]);
     }
     for number in 0..20 {
-        assert_eq!(raw.receive().expect("an answer").0, number);
+        assert_eq!(raw.receive().expect("a response").0, number);
     }
     // Trailing bytes are ignored, as in Kafka: librdkafka 2.16 sends three extra bytes after a request for all topics.
     raw.send(&raw::request(20, 3, 4, &[0, 0, 0, 0, 1, 9, 9, 9]));
-    assert_eq!(raw.receive().expect("an answer").0, 20);
+    assert_eq!(raw.receive().expect("a response").0, 20);
     // An unknown version gets a version 0 response that lists the supported versions (KIP-511).
     raw.send(&raw::api_versions(77, 99));
-    let (number, body) = raw.receive().expect("an answer");
+    let (number, body) = raw.receive().expect("a response");
     assert_eq!((number, &body[..2]), (77, &[0, 35][..]));
 }
 
@@ -540,10 +540,10 @@ fn malformed_request_closes_only_its_connection() {
         ("a negative length", [&[0xff, 0xff, 0xff, 0xff][..], &hello[4..]].concat()),
         ("a length of 2 GiB", [&[0x7f, 0xff, 0xff, 0xff][..], &hello[4..]].concat()),
         ("an API that is not known", raw::request(1, 254, 0, &[])),
-        ("an API that is not answered", raw::request(1, 17, 0, &[])),
-        ("a version that is not answered", raw::request(1, 3, 99, &[])),
-        ("a body that is cut", raw::request(1, 3, 4, &[0, 0, 0, 9])),
-        ("as many topics as there are numbers", raw::request(1, 3, 4, &[0x7f, 0xff, 0xff, 0xff])),
+        ("an unsupported API", raw::request(1, 17, 0, &[])),
+        ("an unsupported version", raw::request(1, 3, 99, &[])),
+        ("a truncated body", raw::request(1, 3, 4, &[0, 0, 0, 9])),
+        ("i32::MAX topics", raw::request(1, 3, 4, &[0x7f, 0xff, 0xff, 0xff])),
         ("as many topics to list offsets of", raw::request(1, 2, 1, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff])),
         ("as many topics to create", raw::request(1, 19, 2, &[0x7f, 0xff, 0xff, 0xff])),
         ("as many partitions to produce to", raw::request(1, 0, 3, &[0xff, 0xff, 0, 1, 0, 0, 0, 9, 0x7f, 0xff, 0xff, 0xff])),
@@ -553,7 +553,7 @@ fn malformed_request_closes_only_its_connection() {
         raw.send(&hello);
         assert_eq!(raw.receive().map(|(number, _)| number), Some(1), "{what}");
         raw.send(&bytes);
-        assert!(raw.receive().is_none(), "{what}: the connection goes on");
+        assert!(raw.receive().is_none(), "{what}: the connection was not closed");
         beside.send(&raw::api_versions(5, 3));
         assert_eq!(beside.receive().map(|(number, _)| number), Some(5), "{what}: others are served");
     }

@@ -88,7 +88,7 @@ impl Running {
     /// Returns the next line of output, or an empty string at EOF.
     pub(crate) fn says(&mut self) -> String {
         let mut line = String::new();
-        self.said.read_line(&mut line).expect("it says something, or ends");
+        self.said.read_line(&mut line).expect("a line or EOF");
         line.trim().to_owned()
     }
 
@@ -103,7 +103,7 @@ impl Running {
         let said = self.says();
         if said != line {
             self.ended();
-            panic!("{} said {said:?} and not {line:?}", self.name);
+            panic!("{} printed {said:?}, expected {line:?}", self.name);
         }
     }
 

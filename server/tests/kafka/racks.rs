@@ -19,7 +19,7 @@ fn fetch(server: &str, rack: &'static str, partition: u32) -> (i16, i32, usize) 
     let topic = FetchTopic::default().with_topic(TopicName(StrBytes::from_static_str("near"))).with_partitions(vec![wanted]);
     let request = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(100).with_min_bytes(1).with_max_bytes(1 << 20);
     let request = request.with_session_epoch(-1).with_topics(vec![topic]).with_rack_id(StrBytes::from_static_str(rack));
-    let answer = Raw::connect(server).call(VERSION, &request).expect("an answer");
+    let answer = Raw::connect(server).call(VERSION, &request).expect("a response");
     let found = &answer.responses[0].partitions[0];
     (found.error_code, found.preferred_read_replica.0, found.records.as_ref().map_or(0, bytes::Bytes::len))
 }
@@ -45,7 +45,7 @@ async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
     producer.close().await.expect("delivered");
     whole(&client).await;
 
-    let is = client.metadata(&["near"]).await.expect("told");
+    let is = client.metadata(&["near"]).await.expect("metadata");
     let leads = |p: u32| is.endpoints[is.topics[0].partitions[p as usize].endpoint as usize].node_id;
     let elsewhere: Vec<u32> = (0..PARTITIONS).filter(|p| leads(*p) != 3).collect();
     assert!(elsewhere.len() >= 2, "three nodes lead six partitions");
@@ -53,8 +53,8 @@ async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
         let leader = &servers[leads(p) as usize - 1];
         assert_eq!(fetch(leader, "c", p), (0, 3, 0), "the leader names the replica in the rack");
         assert!(matches!(fetch(leader, "", p), (0, -1, 1..)) && matches!(fetch(leader, "z", p), (0, -1, 1..)));
-        assert!(matches!(fetch(&servers[2], "c", p), (0, -1, 1..)), "it answers who stands there");
-        assert_eq!(fetch(&servers[2], "", p).0, NOT_LEADER, "and nobody else");
+        assert!(matches!(fetch(&servers[2], "c", p), (0, -1, 1..)), "the follower serves its own rack");
+        assert_eq!(fetch(&servers[2], "", p).0, NOT_LEADER, "the follower rejects other clients");
     }
     python::run_with("rack.py", &[&servers.join(","), "c", "6000"], |_| nodes[2].kill());
 }

@@ -33,7 +33,7 @@ impl Raw {
         let mut len = [0; 4];
         match self.0.read_exact(&mut len) {
             Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => panic!("neither an answer nor an end"),
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => panic!("timed out waiting for a response or a close"),
             Err(_) => return None,
         }
         let mut frame = vec![0; u32::from_be_bytes(len) as usize];

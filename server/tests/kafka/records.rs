@@ -47,7 +47,7 @@ fn produce(raw: &mut Raw, version: i16, topic: &str, records: Bytes) -> Partitio
     let data = PartitionProduceData::default().with_index(0).with_records(Some(records));
     let topic = TopicProduceData::default().with_name(TopicName(StrBytes::from_string(topic.into()))).with_partition_data(vec![data]);
     let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
-    raw.call(version, &request).expect("an answer").responses.remove(0).partition_responses.remove(0)
+    raw.call(version, &request).expect("a response").responses.remove(0).partition_responses.remove(0)
 }
 
 /// Batches that break the format, to a topic with default settings.
@@ -102,9 +102,9 @@ pub(crate) fn timestamps_far_from_the_clock_are_refused(server: &str, topic: &st
         assert_eq!(produce(&mut raw, 9, topic, batch(Compression::None, &[(time, None)]).freeze()).error_code, NONE, "{time}");
     }
     let stamped = produce(&mut raw, 9, append_time, future);
-    assert_eq!(stamped.error_code, NONE, "the server's time counts there: {stamped:?}");
+    assert_eq!(stamped.error_code, NONE, "LogAppendTime overrides the timestamp: {stamped:?}");
     assert!(stamped.log_append_time_ms >= now);
-    assert_eq!(produce(&mut raw, 9, append_time, with(21, &[0, 8])).error_code, INVALID_TIMESTAMP, "it is the server's to say so");
+    assert_eq!(produce(&mut raw, 9, append_time, with(21, &[0, 8])).error_code, INVALID_TIMESTAMP, "only the server may set the LogAppendTime flag");
 }
 
 pub(crate) fn compacted_topics_refuse_records_without_a_key(server: &str, topic: &str) {

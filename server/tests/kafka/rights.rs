@@ -59,7 +59,7 @@ async fn node(topics: &[&str], acls: Vec<ca::AclCreation>) -> Node {
     for name in topics {
         admin.create_topic(NewTopic::new(*name).partitions(1)).await.expect("created");
     }
-    let told = Raw::connect(&node.address()).call(3, &CreateAclsRequest::default().with_creations(acls)).expect("an answer");
+    let told = Raw::connect(&node.address()).call(3, &CreateAclsRequest::default().with_creations(acls)).expect("a response");
     assert!(told.results.iter().all(|result| result.error_code == 0), "{told:?}");
     node.kill();
     node.more = vec!["--authorize".into()];
@@ -83,9 +83,9 @@ fn of_topics(raw: &mut Raw, key: i16) -> Vec<i16> {
             let data = p::PartitionProduceData::default().with_records(Some(batch()));
             let data = p::TopicProduceData::default().with_name(topic("t")).with_partition_data(vec![data]);
             let asked = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000).with_topic_data(vec![data]);
-            let told = raw.call(9, &asked).expect("an answer");
+            let told = raw.call(9, &asked).expect("a response");
             let told = told.responses.iter().flat_map(|t| &t.partition_responses).map(|p| p.error_code).collect::<Vec<_>>();
-            let of_an_id = raw.call(9, &asked.with_transactional_id(Some(id("tx")))).expect("an answer");
+            let of_an_id = raw.call(9, &asked.with_transactional_id(Some(id("tx")))).expect("a response");
             assert_eq!(of_an_id.responses[0].partition_responses[0].error_code, TRANSACTIONAL_ID);
             told
         }
@@ -97,39 +97,39 @@ fn of_topics(raw: &mut Raw, key: i16) -> Vec<i16> {
         }
         2 => {
             let some = lo::ListOffsetsTopic::default().with_name(topic("t")).with_partitions(vec![lo::ListOffsetsPartition::default()]);
-            let told = raw.call(5, &ListOffsetsRequest::default().with_topics(vec![some])).expect("an answer");
+            let told = raw.call(5, &ListOffsetsRequest::default().with_topics(vec![some])).expect("a response");
             told.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         3 => {
-            let all = raw.call(9, &MetadataRequest::default().with_topics(None)).expect("an answer");
+            let all = raw.call(9, &MetadataRequest::default().with_topics(None)).expect("a response");
             assert!(all.topics.is_empty() && all.brokers.len() == 1, "{all:?}");
             let one = |name| md::MetadataRequestTopic::default().with_name(Some(topic(name)));
             let asked = MetadataRequest::default().with_topics(Some(vec![one("t"), one("new")])).with_allow_auto_topic_creation(true);
-            raw.call(9, &asked).expect("an answer").topics.iter().map(|t| t.error_code).collect()
+            raw.call(9, &asked).expect("a response").topics.iter().map(|t| t.error_code).collect()
         }
         21 => {
             let some = dr::DeleteRecordsTopic::default().with_name(topic("t"));
             let some = some.with_partitions(vec![dr::DeleteRecordsPartition::default().with_offset(-1)]);
-            let told = raw.call(2, &DeleteRecordsRequest::default().with_topics(vec![some])).expect("an answer");
+            let told = raw.call(2, &DeleteRecordsRequest::default().with_topics(vec![some])).expect("a response");
             told.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         23 => {
             let some = le::OffsetForLeaderTopic::default().with_topic(topic("t"));
             let some = some.with_partitions(vec![le::OffsetForLeaderPartition::default()]);
-            let told = raw.call(4, &OffsetForLeaderEpochRequest::default().with_topics(vec![some])).expect("an answer");
+            let told = raw.call(4, &OffsetForLeaderEpochRequest::default().with_topics(vec![some])).expect("a response");
             told.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         61 => {
             let some = dpr::TopicRequest::default().with_name(topic("t")).with_partition_indexes(vec![0]);
-            let told = raw.call(0, &DescribeProducersRequest::default().with_topics(vec![some])).expect("an answer");
+            let told = raw.call(0, &DescribeProducersRequest::default().with_topics(vec![some])).expect("a response");
             told.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         _ => {
-            let all = raw.call(0, &DescribeTopicPartitionsRequest::default().with_response_partition_limit(9)).expect("an answer");
+            let all = raw.call(0, &DescribeTopicPartitionsRequest::default().with_response_partition_limit(9)).expect("a response");
             assert!(all.topics.is_empty(), "{all:?}");
             let asked = DescribeTopicPartitionsRequest::default().with_response_partition_limit(9);
             let asked = asked.with_topics(vec![tp::TopicRequest::default().with_name(topic("t"))]);
-            raw.call(0, &asked).expect("an answer").topics.iter().map(|t| t.error_code).collect()
+            raw.call(0, &asked).expect("a response").topics.iter().map(|t| t.error_code).collect()
         }
     }
 }
@@ -141,52 +141,52 @@ fn of_groups(raw: &mut Raw, key: i16) -> Vec<i16> {
             let some = some.with_partitions(vec![oc::OffsetCommitRequestPartition::default()]);
             let asked =
                 OffsetCommitRequest::default().with_group_id(group("g")).with_generation_id_or_member_epoch(-1).with_topics(vec![some]);
-            let told = raw.call(8, &asked).expect("an answer");
+            let told = raw.call(8, &asked).expect("a response");
             told.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         9 => {
             let one = of::OffsetFetchRequestGroup::default().with_group_id(group("g")).with_topics(None);
-            let told = raw.call(8, &OffsetFetchRequest::default().with_groups(vec![one])).expect("an answer");
+            let told = raw.call(8, &OffsetFetchRequest::default().with_groups(vec![one])).expect("a response");
             told.groups.iter().map(|g| g.error_code).collect()
         }
         10 => {
             let ask = |kind| FindCoordinatorRequest::default().with_key_type(kind).with_coordinator_keys(vec![text("g")]);
-            let of_transactions = raw.call(4, &ask(1)).expect("an answer");
+            let of_transactions = raw.call(4, &ask(1)).expect("a response");
             assert_eq!(of_transactions.coordinators[0].error_code, TRANSACTIONAL_ID);
-            raw.call(4, &ask(0)).expect("an answer").coordinators.iter().map(|c| c.error_code).collect()
+            raw.call(4, &ask(0)).expect("a response").coordinators.iter().map(|c| c.error_code).collect()
         }
         11 => {
             let asked =
                 JoinGroupRequest::default().with_group_id(group("g")).with_session_timeout_ms(6_000).with_protocol_type(text("consumer"));
-            vec![raw.call(5, &asked).expect("an answer").error_code]
+            vec![raw.call(5, &asked).expect("a response").error_code]
         }
-        12 => vec![raw.call(4, &HeartbeatRequest::default().with_group_id(group("g"))).expect("an answer").error_code],
+        12 => vec![raw.call(4, &HeartbeatRequest::default().with_group_id(group("g"))).expect("a response").error_code],
         13 => {
             let asked = LeaveGroupRequest::default().with_group_id(group("g")).with_members(vec![lg::MemberIdentity::default()]);
-            vec![raw.call(4, &asked).expect("an answer").error_code]
+            vec![raw.call(4, &asked).expect("a response").error_code]
         }
-        14 => vec![raw.call(4, &SyncGroupRequest::default().with_group_id(group("g"))).expect("an answer").error_code],
+        14 => vec![raw.call(4, &SyncGroupRequest::default().with_group_id(group("g"))).expect("a response").error_code],
         15 => {
-            let told = raw.call(5, &DescribeGroupsRequest::default().with_groups(vec![group("g")])).expect("an answer");
+            let told = raw.call(5, &DescribeGroupsRequest::default().with_groups(vec![group("g")])).expect("a response");
             told.groups.iter().map(|g| g.error_code).collect()
         }
-        16 => raw.call(4, &ListGroupsRequest::default()).expect("an answer").groups.iter().map(|_| 0).collect(),
+        16 => raw.call(4, &ListGroupsRequest::default()).expect("a response").groups.iter().map(|_| 0).collect(),
         42 => {
-            let told = raw.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group("g")])).expect("an answer");
+            let told = raw.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group("g")])).expect("a response");
             told.results.iter().map(|g| g.error_code).collect()
         }
         47 => {
             let some = od::OffsetDeleteRequestTopic::default().with_name(topic("t"));
             let asked = OffsetDeleteRequest::default().with_group_id(group("g")).with_topics(vec![some]);
-            vec![raw.call(0, &asked).expect("an answer").error_code]
+            vec![raw.call(0, &asked).expect("a response").error_code]
         }
         68 => {
             let asked = ConsumerGroupHeartbeatRequest::default().with_group_id(group("g")).with_member_id(text("m"));
             let asked = asked.with_rebalance_timeout_ms(1_000).with_subscribed_topic_names(Some(vec![topic("t")]));
-            vec![raw.call(0, &asked.with_topic_partitions(Some(Vec::new()))).expect("an answer").error_code]
+            vec![raw.call(0, &asked.with_topic_partitions(Some(Vec::new()))).expect("a response").error_code]
         }
         _ => {
-            let told = raw.call(0, &ConsumerGroupDescribeRequest::default().with_group_ids(vec![group("g")])).expect("an answer");
+            let told = raw.call(0, &ConsumerGroupDescribeRequest::default().with_group_ids(vec![group("g")])).expect("a response");
             told.groups.iter().map(|g| g.error_code).collect()
         }
     }
@@ -196,37 +196,37 @@ fn of_transactions(raw: &mut Raw, key: i16) -> Vec<i16> {
     match key {
         22 => {
             let ask = |id| InitProducerIdRequest::default().with_transactional_id(id).with_transaction_timeout_ms(60_000);
-            [None, Some(id("tx"))].map(|id| raw.call(4, &ask(id)).expect("an answer").error_code).to_vec()
+            [None, Some(id("tx"))].map(|id| raw.call(4, &ask(id)).expect("a response").error_code).to_vec()
         }
         24 => {
             let some = ap::AddPartitionsToTxnTopic::default().with_name(topic("t")).with_partitions(vec![0]);
             let asked = AddPartitionsToTxnRequest::default().with_v3_and_below_transactional_id(id("tx"));
-            let told = raw.call(3, &asked.with_v3_and_below_topics(vec![some])).expect("an answer");
+            let told = raw.call(3, &asked.with_v3_and_below_topics(vec![some])).expect("a response");
             told.results_by_topic_v3_and_below[0].results_by_partition.iter().map(|p| p.partition_error_code).collect()
         }
         25 => {
             let asked = AddOffsetsToTxnRequest::default().with_transactional_id(id("tx")).with_group_id(group("g"));
-            vec![raw.call(3, &asked).expect("an answer").error_code]
+            vec![raw.call(3, &asked).expect("a response").error_code]
         }
-        26 => vec![raw.call(3, &EndTxnRequest::default().with_transactional_id(id("tx"))).expect("an answer").error_code],
+        26 => vec![raw.call(3, &EndTxnRequest::default().with_transactional_id(id("tx"))).expect("a response").error_code],
         27 => {
             let some = wm::WritableTxnMarkerTopic::default().with_name(topic("t")).with_partition_indexes(vec![0]);
             let marker = wm::WritableTxnMarker::default().with_producer_id(ProducerId(7)).with_topics(vec![some]);
-            let told = raw.call(1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).expect("an answer");
+            let told = raw.call(1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).expect("a response");
             told.markers.iter().flat_map(|m| &m.topics).flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         28 => {
             let some = to::TxnOffsetCommitRequestTopic::default().with_name(topic("t"));
             let some = some.with_partitions(vec![to::TxnOffsetCommitRequestPartition::default()]);
             let asked = TxnOffsetCommitRequest::default().with_transactional_id(id("tx")).with_group_id(group("g")).with_topics(vec![some]);
-            let told = raw.call(3, &asked).expect("an answer");
+            let told = raw.call(3, &asked).expect("a response");
             told.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect()
         }
         65 => {
-            let told = raw.call(0, &DescribeTransactionsRequest::default().with_transactional_ids(vec![id("tx")])).expect("an answer");
+            let told = raw.call(0, &DescribeTransactionsRequest::default().with_transactional_ids(vec![id("tx")])).expect("a response");
             told.transaction_states.iter().map(|t| t.error_code).collect()
         }
-        _ => raw.call(0, &ListTransactionsRequest::default()).expect("an answer").transaction_states.iter().map(|_| 0).collect(),
+        _ => raw.call(0, &ListTransactionsRequest::default()).expect("a response").transaction_states.iter().map(|_| 0).collect(),
     }
 }
 
@@ -237,75 +237,75 @@ fn of_the_cluster(raw: &mut Raw, key: i16) -> Vec<i16> {
         19 => {
             let one = ct::CreatableTopic::default().with_name(topic("new")).with_num_partitions(1).with_replication_factor(1);
             raw.call(5, &CreateTopicsRequest::default().with_topics(vec![one]))
-                .expect("an answer")
+                .expect("a response")
                 .topics
                 .iter()
                 .map(|t| t.error_code)
                 .collect()
         }
         20 => {
-            let told = raw.call(4, &DeleteTopicsRequest::default().with_topic_names(vec![topic("t")])).expect("an answer");
+            let told = raw.call(4, &DeleteTopicsRequest::default().with_topic_names(vec![topic("t")])).expect("a response");
             told.responses.iter().map(|t| t.error_code).collect()
         }
         29 => {
             let asked = DescribeAclsRequest::default().with_resource_type_filter(1).with_pattern_type_filter(1);
-            vec![raw.call(3, &asked.with_operation(1).with_permission_type(1)).expect("an answer").error_code]
+            vec![raw.call(3, &asked.with_operation(1).with_permission_type(1)).expect("a response").error_code]
         }
         30 => {
-            let told = raw.call(3, &CreateAclsRequest::default().with_creations(vec![acl(2, "t", false, 3, true)])).expect("an answer");
+            let told = raw.call(3, &CreateAclsRequest::default().with_creations(vec![acl(2, "t", false, 3, true)])).expect("a response");
             told.results.iter().map(|result| result.error_code).collect()
         }
         31 => {
             let filter = da::DeleteAclsFilter::default().with_resource_type_filter(1).with_pattern_type_filter(1);
             let filter = filter.with_operation(1).with_permission_type(1);
-            let told = raw.call(3, &DeleteAclsRequest::default().with_filters(vec![filter])).expect("an answer");
+            let told = raw.call(3, &DeleteAclsRequest::default().with_filters(vec![filter])).expect("a response");
             told.filter_results.iter().map(|result| result.error_code).collect()
         }
         32 => {
             let one = |kind, name| dc::DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
-            let told = raw.call(4, &DescribeConfigsRequest::default().with_resources(vec![one(2, "t"), one(4, "1")])).expect("an answer");
+            let told = raw.call(4, &DescribeConfigsRequest::default().with_resources(vec![one(2, "t"), one(4, "1")])).expect("a response");
             told.results.iter().map(|r| r.error_code).collect()
         }
         33 => {
             let one = |kind, name| ac::AlterConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
-            let told = raw.call(2, &AlterConfigsRequest::default().with_resources(vec![one(2, "t"), one(4, "1")])).expect("an answer");
+            let told = raw.call(2, &AlterConfigsRequest::default().with_resources(vec![one(2, "t"), one(4, "1")])).expect("a response");
             told.responses.iter().map(|r| r.error_code).collect()
         }
         44 => {
             let one = |kind, name| iac::AlterConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
             let asked = IncrementalAlterConfigsRequest::default().with_resources(vec![one(2, "t"), one(4, "1")]);
-            raw.call(1, &asked).expect("an answer").responses.iter().map(|r| r.error_code).collect()
+            raw.call(1, &asked).expect("a response").responses.iter().map(|r| r.error_code).collect()
         }
-        35 => vec![raw.call(3, &DescribeLogDirsRequest::default().with_topics(None)).expect("an answer").error_code],
+        35 => vec![raw.call(3, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response").error_code],
         37 => {
             let one = cp::CreatePartitionsTopic::default().with_name(topic("t")).with_count(2);
-            let told = raw.call(2, &CreatePartitionsRequest::default().with_topics(vec![one])).expect("an answer");
+            let told = raw.call(2, &CreatePartitionsRequest::default().with_topics(vec![one])).expect("a response");
             told.results.iter().map(|r| r.error_code).collect()
         }
         43 => {
             let some = el::TopicPartitions::default().with_topic(topic("t")).with_partitions(vec![0]);
-            let told = raw.call(2, &ElectLeadersRequest::default().with_topic_partitions(Some(vec![some]))).expect("an answer");
+            let told = raw.call(2, &ElectLeadersRequest::default().with_topic_partitions(Some(vec![some]))).expect("a response");
             let each = told.replica_election_results.iter().flat_map(|t| &t.partition_result).map(|p| p.error_code);
             each.chain([told.error_code]).collect()
         }
-        45 => vec![raw.call(0, &AlterPartitionReassignmentsRequest::default()).expect("an answer").error_code],
-        46 => vec![raw.call(0, &ListPartitionReassignmentsRequest::default().with_topics(None)).expect("an answer").error_code],
-        48 => vec![raw.call(1, &DescribeClientQuotasRequest::default()).expect("an answer").error_code],
+        45 => vec![raw.call(0, &AlterPartitionReassignmentsRequest::default()).expect("a response").error_code],
+        46 => vec![raw.call(0, &ListPartitionReassignmentsRequest::default().with_topics(None)).expect("a response").error_code],
+        48 => vec![raw.call(1, &DescribeClientQuotasRequest::default()).expect("a response").error_code],
         49 => {
             let entity = aq::EntityData::default().with_entity_type(text("client-id")).with_entity_name(Some(text("c")));
             let entry = aq::EntryData::default().with_entity(vec![entity]);
-            let told = raw.call(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).expect("an answer");
+            let told = raw.call(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).expect("a response");
             told.entries.iter().map(|e| e.error_code).collect()
         }
-        50 => vec![raw.call(0, &DescribeUserScramCredentialsRequest::default().with_users(None)).expect("an answer").error_code],
+        50 => vec![raw.call(0, &DescribeUserScramCredentialsRequest::default().with_users(None)).expect("a response").error_code],
         51 => {
             let kept = au::ScramCredentialUpsertion::default().with_name(text("u")).with_mechanism(1).with_iterations(4_096);
             let kept = kept.with_salt(Bytes::from_static(b"salt")).with_salted_password(Bytes::from_static(&[7; 32]));
-            let told = raw.call(0, &AlterUserScramCredentialsRequest::default().with_upsertions(vec![kept])).expect("an answer");
+            let told = raw.call(0, &AlterUserScramCredentialsRequest::default().with_upsertions(vec![kept])).expect("a response");
             told.results.iter().map(|r| r.error_code).collect()
         }
-        74 => vec![raw.call(1, &ListConfigResourcesRequest::default()).expect("an answer").error_code],
-        key => panic!("API {key} is advertised, and nobody has written here what it needs"),
+        74 => vec![raw.call(1, &ListConfigResourcesRequest::default()).expect("a response").error_code],
+        key => panic!("API {key} is advertised but has no authorization test"),
     }
 }
 
@@ -332,7 +332,7 @@ async fn every_api_denies_access_without_an_acl() {
     let node = node(&["t"], Vec::new()).await;
     let mut raw = Raw::connect(&node.address());
     let asked = ApiVersionsRequest::default().with_client_software_name(text("tests")).with_client_software_version(text("1"));
-    let advertised = raw.call(3, &asked).expect("an answer").api_keys;
+    let advertised = raw.call(3, &asked).expect("a response").api_keys;
     assert!(advertised.len() > 40, "{advertised:?}");
     for api in advertised {
         assert_eq!(told(&mut raw, api.api_key), refusal(api.api_key), "API {}", api.api_key);
@@ -351,7 +351,7 @@ async fn every_api_denies_access_without_an_acl() {
     for error in refused {
         assert_eq!(error.code(), Some(Code::Forbidden), "{error}");
     }
-    assert!(admin.list_topics(false).await.expect("nothing is told").is_empty());
+    assert!(admin.list_topics(false).await.expect("an empty list").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -373,31 +373,31 @@ async fn acls_allow_and_deny() {
     ];
     let node = node(&["in-one", "in-secret", "out"], acls).await;
     let mut raw = Raw::connect(&node.address());
-    let all = raw.call(9, &MetadataRequest::default().with_topics(None)).expect("an answer");
+    let all = raw.call(9, &MetadataRequest::default().with_topics(None)).expect("a response");
     let names: Vec<&str> = all.topics.iter().filter_map(|t| t.name.as_ref().map(|name| name.as_str())).collect();
-    assert_eq!(names, ["in-one", "out"], "who may write or read may look");
+    assert_eq!(names, ["in-one", "out"], "Read and Write imply Describe");
     let data = |name| {
         let data = p::PartitionProduceData::default().with_records(Some(batch()));
         p::TopicProduceData::default().with_name(topic(name)).with_partition_data(vec![data])
     };
     let asked = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000);
-    let told = raw.call(9, &asked.with_topic_data(vec![data("in-secret"), data("in-one"), data("out")])).expect("an answer");
+    let told = raw.call(9, &asked.with_topic_data(vec![data("in-secret"), data("in-one"), data("out")])).expect("a response");
     let codes: Vec<i16> = told.responses.iter().flat_map(|t| &t.partition_responses).map(|p| p.error_code).collect();
     assert_eq!(codes, [TOPIC, 0, TOPIC]);
     let part = |name| f::FetchTopic::default().with_topic(topic(name)).with_partitions(vec![f::FetchPartition::default()]);
     let asked = FetchRequest::default().with_max_bytes(1_000).with_topics(vec![part("in-one"), part("out"), part("in-secret")]);
-    let told = raw.call(12, &asked).expect("an answer");
+    let told = raw.call(12, &asked).expect("a response");
     let codes: Vec<i16> = told.responses.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect();
     assert_eq!(codes, [TOPIC, 0, TOPIC]);
     // Adding partitions to a transaction needs Write permission and is all-or-nothing.
     let asked = InitProducerIdRequest::default().with_transactional_id(Some(id("tx"))).with_transaction_timeout_ms(60_000);
-    let begun = raw.call(4, &asked).expect("an answer");
+    let begun = raw.call(4, &asked).expect("a response");
     assert_eq!(begun.error_code, 0);
     let mut add = |names: &[&str]| {
         let some = |name: &&str| ap::AddPartitionsToTxnTopic::default().with_name(topic(name)).with_partitions(vec![0]);
         let asked = AddPartitionsToTxnRequest::default().with_v3_and_below_transactional_id(id("tx"));
         let asked = asked.with_v3_and_below_producer_id(begun.producer_id).with_v3_and_below_producer_epoch(begun.producer_epoch);
-        let told = raw.call(3, &asked.with_v3_and_below_topics(names.iter().map(some).collect())).expect("an answer");
+        let told = raw.call(3, &asked.with_v3_and_below_topics(names.iter().map(some).collect())).expect("a response");
         let each = told.results_by_topic_v3_and_below.iter().flat_map(|t| &t.results_by_partition);
         each.map(|p| p.partition_error_code).collect::<Vec<_>>()
     };
@@ -427,7 +427,7 @@ async fn no_acl_lets_a_client_read_the_catalog() {
         }
         let part = |name| f::FetchTopic::default().with_topic(topic(name)).with_partitions(vec![f::FetchPartition::default()]);
         let asked = FetchRequest::default().with_max_bytes(1_000).with_topics(vec![part("t"), part("__meta")]);
-        let fetched = Raw::connect(&node.address()).call(12, &asked).expect("an answer");
+        let fetched = Raw::connect(&node.address()).call(12, &asked).expect("a response");
         let codes: Vec<i16> = fetched.responses.iter().flat_map(|t| &t.partitions).map(|p| p.error_code).collect();
         assert_eq!(codes, [0, TOPIC], "with ACLs: {authorize}");
         let client = client(&node).await;
@@ -444,7 +444,7 @@ async fn no_acl_lets_a_client_read_the_catalog() {
 fn authorized_operations(raw: &mut Raw) -> [i32; 6] {
     let one = md::MetadataRequestTopic::default().with_name(Some(topic("t")));
     let metadata = MetadataRequest::default().with_topics(Some(vec![one])).with_include_topic_authorized_operations(true);
-    let metadata = raw.call(9, &metadata.with_include_cluster_authorized_operations(true)).expect("an answer");
+    let metadata = raw.call(9, &metadata.with_include_cluster_authorized_operations(true)).expect("a response");
     let paged = DescribeTopicPartitionsRequest::default().with_response_partition_limit(9);
     let paged = paged.with_topics(vec![tp::TopicRequest::default().with_name(topic("t"))]);
     let cluster = DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
@@ -452,11 +452,11 @@ fn authorized_operations(raw: &mut Raw) -> [i32; 6] {
     let without = DescribeGroupsRequest::default().with_groups(vec![group("g")]);
     [
         metadata.topics[0].topic_authorized_operations,
-        raw.call(0, &paged).expect("an answer").topics[0].topic_authorized_operations,
+        raw.call(0, &paged).expect("a response").topics[0].topic_authorized_operations,
         metadata.cluster_authorized_operations,
-        raw.call(0, &cluster).expect("an answer").cluster_authorized_operations,
-        raw.call(5, &groups).expect("an answer").groups[0].authorized_operations,
-        raw.call(5, &without).expect("an answer").groups[0].authorized_operations,
+        raw.call(0, &cluster).expect("a response").cluster_authorized_operations,
+        raw.call(5, &groups).expect("a response").groups[0].authorized_operations,
+        raw.call(5, &without).expect("a response").groups[0].authorized_operations,
     ]
 }
 
@@ -482,7 +482,7 @@ async fn subscriptions_do_not_reveal_hidden_topics() {
     let mut raw = Raw::connect(&node.address());
     let asked = ConsumerGroupHeartbeatRequest::default().with_group_id(group("g")).with_member_id(text("m"));
     let asked = asked.with_rebalance_timeout_ms(10_000).with_subscribed_topic_regex(Some(text("t-.*")));
-    let told = raw.call(1, &asked.with_topic_partitions(Some(Vec::new()))).expect("an answer");
+    let told = raw.call(1, &asked.with_topic_partitions(Some(Vec::new()))).expect("a response");
     assert_eq!((told.error_code, told.assignment.map(|all| all.topic_partitions.len())), (0, Some(1)), "one of two is seen");
 
     let client = client(&node).await;

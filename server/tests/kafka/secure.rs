@@ -126,7 +126,7 @@ pub(crate) fn all_clients_speak_tls() {
     let mut stranger = Node::new(Some(first.address()), None);
     stranger.more = theirs.of_node();
     let said = stranger.launch();
-    assert_eq!(said.recv().expect("its end is seen"), "", "it is no part of the cluster, and says so");
+    assert_eq!(said.recv().expect("the process exits"), "", "the node must not join the cluster");
     assert!(fs::read_to_string(stranger.log()).expect("its log").contains("cannot join the cluster"));
 }
 
@@ -226,7 +226,7 @@ pub(crate) fn clients_show_who_they_are() {
     succeeded(&certificates.command(&node, &["user", "delete", "alice"]).output().expect("it was built"));
     assert!(
         refused(&kcat("SCRAM-SHA-256", "alice", "s3cret, with a comma")).contains("the name or the password is wrong"),
-        "she is no user any more"
+        "the user was deleted"
     );
 }
 
@@ -293,7 +293,7 @@ fn renewed_certificates_are_shown(certificates: &Certificates, node: &Node) {
     let says = |what: &str| {
         let end = Instant::now() + Duration::from_secs(30);
         while !fs::read_to_string(node.log()).expect("its log").contains(what) {
-            assert!(Instant::now() < end, "it does not say that {what}");
+            assert!(Instant::now() < end, "the log does not contain: {what}");
             std::thread::sleep(Duration::from_millis(20));
         }
     };

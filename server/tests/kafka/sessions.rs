@@ -48,7 +48,7 @@ impl Reader {
         let asked =
             FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(wait_ms).with_min_bytes(1).with_max_bytes(1 << 20);
         let asked = asked.with_session_id(id).with_session_epoch(epoch).with_topics(topics).with_forgotten_topics_data(gone);
-        self.raw.call(self.version, &asked).expect("an answer")
+        self.raw.call(self.version, &asked).expect("a response")
     }
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn what_has_changed_is_told(server: &str, topic: &'static str) {
         let mut writer = At::new(server, topic);
         let (_, _, end) = writer.list(-1, -1);
         let begun = reader.fetch((0, 0), &[(0, end), (1, 0), (2, 0)], &[], 10);
-        assert_eq!(told(&begun), [(0, false), (1, false), (2, false)], "all is told at first");
+        assert_eq!(told(&begun), [(0, false), (1, false), (2, false)], "the first response is complete");
         let id = begun.session_id;
         assert!(id > 0);
         let quiet = reader.fetch((id, 1), &[], &[], 10);
@@ -84,7 +84,7 @@ pub(crate) fn what_has_changed_is_told(server: &str, topic: &'static str) {
             (reader, told(&woken))
         });
         writer.produce(1);
-        let (mut reader, woken) = waits.join().expect("an answer");
+        let (mut reader, woken) = waits.join().expect("a response");
         assert_eq!(woken, [(0, true)]);
         for (which, code) in
             [((id, 4), INVALID_FETCH_SESSION_EPOCH), ((id, 9), INVALID_FETCH_SESSION_EPOCH), ((id ^ 1, 5), FETCH_SESSION_ID_NOT_FOUND)]
@@ -93,14 +93,14 @@ pub(crate) fn what_has_changed_is_told(server: &str, topic: &'static str) {
             assert_eq!((refused.error_code, refused.session_id, refused.responses.len()), (code, 0, 0), "{which:?}");
         }
         let other = Reader::new(server, topic, version).fetch((id, 5), &[], &[], 10);
-        assert_eq!(other.error_code, FETCH_SESSION_ID_NOT_FOUND, "it is another connection's");
+        assert_eq!(other.error_code, FETCH_SESSION_ID_NOT_FOUND, "the session belongs to another connection");
         let added = reader.fetch((id, 5), &[(0, end + 2), (1, 0), (9, 0)], &[], 10);
         let codes: Vec<(i32, i16)> = added.responses[0].partitions.iter().map(|p| (p.partition_index, p.error_code)).collect();
         assert_eq!((codes, added.error_code), (vec![(1, NONE), (9, 3)], NONE), "one that is new, and one that is not there");
         let gone = reader.fetch((id, 6), &[], &[9], 10);
         assert_eq!((told(&gone), gone.session_id), (vec![], id));
         let closed = reader.fetch((id, -1), &[(0, end)], &[], 10);
-        assert_eq!((told(&closed), closed.session_id), (vec![(0, true)], 0), "it is closed, and what it asks for told");
+        assert_eq!((told(&closed), closed.session_id), (vec![(0, true)], 0), "the session is closed and the fetch is still served");
         assert_eq!(reader.fetch((id, 7), &[], &[], 10).error_code, FETCH_SESSION_ID_NOT_FOUND);
     }
 }

@@ -51,14 +51,14 @@ async fn next(consumer: &mut Consumer) -> u64 {
     let began = Instant::now();
     let record = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time").expect("not the end").expect("read");
     // `timeout` polls once more on expiry, which would hide a missed wakeup.
-    assert!(began.elapsed() < PATIENCE, "nobody was woken");
+    assert!(began.elapsed() < PATIENCE, "missed wakeup");
     number(record.value().expect("a value"))
 }
 
 async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !done() {
-        assert!(Instant::now() < until, "{what}: not in time");
+        assert!(Instant::now() < until, "{what}: timed out");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -74,7 +74,7 @@ async fn produced_records_are_read_by_every_read_api() {
         for _ in 0..4_000 {
             let value = format!("{next_number} {}", "x".repeat(next_number as usize % 300));
             let record = ProducerRecord::to("t").partition(next_number as u32 % 4).timestamp_ms(next_number as i64).value(&value);
-            producer.send(record.header("n", &next_number.to_be_bytes())).await.expect("handed over");
+            producer.send(record.header("n", &next_number.to_be_bytes())).await.expect("enqueued");
             next_number += 1;
         }
         producer.close().await.expect("delivered");
@@ -106,7 +106,7 @@ async fn produced_records_are_read_by_every_read_api() {
     let producer = client.producer().build().await.expect("built");
     for n in 20_000..20_100 {
         let record = n.to_string();
-        producer.send(ProducerRecord::to("t").value(&record)).await.expect("handed over").await.expect("delivered");
+        producer.send(ProducerRecord::to("t").value(&record)).await.expect("enqueued").await.expect("delivered");
         assert_eq!(next(&mut consumer).await, n);
     }
 }
@@ -124,7 +124,7 @@ async fn crashes_lose_and_repeat_nothing() {
         for n in 0..40_000_u64 {
             let value = format!("{n} {}", "y".repeat(100));
             let record = ProducerRecord::to("t").partition(n as u32 % 2).value(&value);
-            deliveries.push(sender.send(record).await.expect("handed over"));
+            deliveries.push(sender.send(record).await.expect("enqueued"));
             if n % 100 == 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -158,7 +158,7 @@ async fn groups_rebalance_and_survive_a_restart() {
         async move {
             for n in from..to {
                 let value = n.to_string();
-                producer.send(ProducerRecord::to("t").partition(n as u32 % 4).value(&value)).await.expect("handed over");
+                producer.send(ProducerRecord::to("t").partition(n as u32 % 4).value(&value)).await.expect("enqueued");
             }
             producer.flush().await.expect("delivered");
         }
@@ -223,11 +223,11 @@ async fn topics_offsets_and_quotas_are_administered() {
     let producer = client.producer().build().await.expect("built");
     for n in 0..100_i64 {
         let value = n.to_string();
-        producer.send(ProducerRecord::to("t").partition(1).timestamp_ms(n * 10).value(&value)).await.expect("handed over");
+        producer.send(ProducerRecord::to("t").partition(1).timestamp_ms(n * 10).value(&value)).await.expect("enqueued");
     }
     producer.flush().await.expect("delivered");
     let specs = [OffsetSpec::Earliest, OffsetSpec::Latest, OffsetSpec::Time(455), OffsetSpec::MaxTimestamp, OffsetSpec::Time(991)];
-    let found = admin.list_offsets("t", &specs.map(|s| (1, s))).await.expect("told");
+    let found = admin.list_offsets("t", &specs.map(|s| (1, s))).await.expect("listed");
     assert_eq!(found.iter().map(|f| f.offset).collect::<Vec<_>>(), [0, 100, 46, 99, 100]);
     assert_eq!(found[2].time_ms, Some(460));
     assert_eq!(admin.delete_records("t", 1, 40).await.expect("trimmed"), 40);
@@ -250,14 +250,14 @@ async fn topics_offsets_and_quotas_are_administered() {
     for _ in 0..6 {
         // A request over the quota is served with a throttle time, which delays the next request.
         for _ in 0..10 {
-            producer.send(ProducerRecord::to("t").partition(0).value(&value)).await.expect("handed over");
+            producer.send(ProducerRecord::to("t").partition(0).value(&value)).await.expect("enqueued");
         }
         producer.flush().await.expect("delivered");
     }
     assert!(began.elapsed() > Duration::from_secs(2), "600 kB at 100 kB/s within {:?}", began.elapsed());
 
     admin.delete_topic("t", false).await.expect("deleted");
-    let error = producer.send(ProducerRecord::to("t").partition(0).value("x")).await.expect("handed over").await.expect_err("gone");
+    let error = producer.send(ProducerRecord::to("t").partition(0).value("x")).await.expect("enqueued").await.expect_err("gone");
     assert_eq!((error.code(), error.effect()), (Some(Code::UnknownTopic), Effect::None), "{error}");
     assert_eq!(admin.delete_topic("t", false).await.expect_err("gone").code(), Some(Code::UnknownTopic));
 }
@@ -272,7 +272,7 @@ async fn history_is_replayed_from_disk() {
     let filler = "0123456789abcdef".repeat(64);
     for n in 0..150_000_u64 {
         let value = format!("{n} {filler}");
-        producer.send(ProducerRecord::to("t").partition(n as u32 % 3).value(&value)).await.expect("handed over");
+        producer.send(ProducerRecord::to("t").partition(n as u32 % 3).value(&value)).await.expect("enqueued");
     }
     producer.flush().await.expect("delivered");
     node.kill();
@@ -282,7 +282,7 @@ async fn history_is_replayed_from_disk() {
     let live = tokio::spawn(async move {
         for n in 150_000..160_000_u64 {
             let value = format!("{n} live");
-            producer.send(ProducerRecord::to("t").partition(n as u32 % 3).value(&value)).await.expect("handed over");
+            producer.send(ProducerRecord::to("t").partition(n as u32 % 3).value(&value)).await.expect("enqueued");
         }
         producer.flush().await.expect("delivered");
     });

@@ -81,9 +81,9 @@ impl Node {
     /// Starts the process with the same data directory and ports, and waits until it serves.
     pub(crate) fn serve(&mut self) {
         let said = self.launch();
-        let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "nothing in time".into());
+        let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "timed out".into());
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
-        assert!(line.contains("listen"), "it did not start, and said: {line}\n{log}");
+        assert!(line.contains("listen"), "server failed to start: {line}\n{log}");
     }
 
     /// Starts the process without waiting. The returned channel receives its ready line.

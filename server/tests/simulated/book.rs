@@ -34,8 +34,8 @@ impl Register {
     /// Checks and records a read that started when the register was in state `before`.
     pub(crate) fn reads(&mut self, found: u64, before: Self, whose: &str) {
         let least = before.acked.max(before.read);
-        assert!(found >= least, "{whose}: a position of {found} is read, {least} was acknowledged or read before");
-        assert!(found <= self.sent, "{whose}: a position of {found} is read, only {} were sent", self.sent);
+        assert!(found >= least, "{whose}: read committed offset {found}, but {least} was acknowledged or read earlier");
+        assert!(found <= self.sent, "{whose}: read committed offset {found}, but the highest sent is {}", self.sent);
         self.read = self.read.max(found);
     }
 }

@@ -33,10 +33,10 @@ impl Nodes {
                 && now.2.iter().zip(&before.2).all(|(now, before)| *now > before + 2)
                 && now.3 > before.3
         };
-        self.until("everybody gets on", goes_on);
+        self.until("all clients make progress", goes_on);
         self.book.quiet.set(true);
-        self.until("nothing is under way", || self.book.busy.get() == 0);
-        self.wait_for("the cluster is whole", is_whole);
+        self.until("no operations are in flight", || self.book.busy.get() == 0);
+        self.wait_for("the cluster is healthy", is_whole);
     }
 
     fn until(&self, what: &str, done: impl Fn() -> bool) {
@@ -47,7 +47,7 @@ impl Nodes {
             }
             self.run_for(Duration::from_millis(100));
         }
-        panic!("it is not so, long after all was healed: {what}; {:?}", self.book.marks.borrow());
+        panic!("timed out after healing, waiting until {what}; {:?}", self.book.marks.borrow());
     }
 
     pub(crate) fn check(&self) {
@@ -55,10 +55,10 @@ impl Nodes {
             let copies: Vec<Vec<(u64, u64)>> = self.replicas(partition).into_iter().map(|at| self.copy(at, partition)).collect();
             assert_eq!(copies.len(), 3, "replicas of partition {partition}");
             let copy = &copies[0];
-            assert!(copies.iter().all(|other| other == copy), "nodes tell different things of partition {partition}");
+            assert!(copies.iter().all(|other| other == copy), "replicas of partition {partition} differ");
             let by_offset: BTreeMap<u64, u64> = copy.iter().copied().collect();
             let by_value: BTreeMap<u64, u64> = copy.iter().map(|(offset, value)| (*value, *offset)).collect();
-            assert_eq!(by_value.len(), copy.len(), "something is in partition {partition} twice");
+            assert_eq!(by_value.len(), copy.len(), "duplicate record in partition {partition}");
             for (_, offset, value) in self.book.acked.borrow().iter().filter(|(of, ..)| *of == partition) {
                 assert_eq!(by_value.get(value), Some(offset), "value {value} was acknowledged at offset {offset} of partition {partition}");
             }
@@ -92,7 +92,7 @@ impl Nodes {
             let until = rt.mono() + WHOLE_WITHIN.as_nanos() as u64;
             let (mut all, mut next, mut end, mut why) = (Vec::new(), 0, None::<u64>, None);
             while end.is_none_or(|end| next < end.max(least)) {
-                assert!(rt.mono() < until, "{at} does not tell partition {partition}: offset {next} of {end:?}, {least} at least, {why:?}");
+                assert!(rt.mono() < until, "timed out reading partition {partition} from {at}: offset {next} of {end:?}, expected at least {least}, {why:?}");
                 // Use a new client each time, so that redirects are not followed.
                 match Client::of(&rt, &book, at).fetch(partition, next, None).await {
                     Ok((some, known)) => {
@@ -116,12 +116,12 @@ impl Nodes {
     /// Checks that reads return the last acknowledged offset commit.
     fn check_positions(&self) {
         for group in 0..GROUPS {
-            self.until_told(&format!("the position of group {group}"), async move |client: &Client| client.position(group).await);
+            self.until_told(&format!("the committed offset of group {group}"), async move |client: &Client| client.position(group).await);
             let register = self.book.registers.borrow()[group];
-            assert_eq!((register.acked, register.read), (register.sent, register.sent), "the position of group {group}");
+            assert_eq!((register.acked, register.read), (register.sent, register.sent), "the committed offset of group {group}");
         }
         for partition in 0..self.schedule.partitions {
-            let what = format!("the position of members in partition {partition}");
+            let what = format!("the committed offset of the shared group in partition {partition}");
             self.until_told(&what, async move |client: &Client| client.shared_position(partition).await.is_some());
         }
     }
@@ -138,7 +138,7 @@ impl Nodes {
             }
             false
         });
-        assert!(told.unwrap(), "nobody tells {what}");
+        assert!(told.unwrap(), "cannot read {what}");
     }
 
     /// Checks that a node eventually lists exactly the topics that were created and not deleted, with their IDs.

@@ -111,7 +111,7 @@ impl Client {
     fn learn(&self, trouble: &Trouble) {
         self.at.set(trouble.elsewhere());
         if self.at.get().is_some() {
-            self.book.mark("requests sent elsewhere");
+            self.book.mark("redirects");
         }
     }
 
@@ -127,7 +127,7 @@ impl Client {
         if let Trouble::Refused(failure) = &trouble {
             assert!(AGAIN.contains(&failure.code()), "{failure:?}");
         }
-        self.book.mark("tries again");
+        self.book.mark("retries");
         self.rt.sleep(Duration::from_millis(20 + self.rt.rand() % 200)).await;
     }
 
@@ -149,7 +149,7 @@ impl Client {
             let value = self.book.value();
             match self.busy(self.produce(partition, &batch(value, None))).await {
                 Ok((offset, duplicate)) => {
-                    assert!(!duplicate, "nobody counts these");
+                    assert!(!duplicate, "records without a producer ID are never deduplicated");
                     self.book.ack(partition, offset, value);
                 }
                 Err(trouble) => {
@@ -158,7 +158,7 @@ impl Client {
                         self.book.mark("records refused");
                         self.book.refused.borrow_mut().insert(value);
                     } else {
-                        self.book.mark("records with an unknown end");
+                        self.book.mark("records with an unknown outcome");
                     }
                     self.again(trouble).await;
                 }
@@ -189,7 +189,7 @@ impl Client {
             };
             let (offset, duplicate) = self.busy(until_there).await;
             if duplicate {
-                self.book.mark("repeats found out");
+                self.book.mark("duplicates detected");
             }
             self.book.ack(partition, offset, value);
         }
@@ -227,7 +227,7 @@ impl Client {
             match found.failure {
                 Some(failure) => drop(self.refuse(failure)),
                 None => {
-                    assert!(found.offset >= known, "partition {partition} is said to end at {}, {known} were acknowledged", found.offset);
+                    assert!(found.offset >= known, "partition {partition} reports end offset {}, but {known} records were acknowledged", found.offset);
                     self.book.mark("ends of partitions looked up");
                 }
             }
@@ -283,7 +283,7 @@ impl Client {
                 }
             };
             self.busy(until_kept).await;
-            self.book.mark("positions committed");
+            self.book.mark("offsets committed");
             self.book.registers.borrow_mut()[group].keeps(number);
         }
     }
@@ -321,7 +321,7 @@ impl Client {
         let request = FetchOffsets { group: group.into(), partitions };
         match self.ask::<FetchOffsetsReply>(Kind::FetchOffsets, &request, &[]).await {
             Ok((reply, _)) => {
-                self.book.mark("positions read");
+                self.book.mark("committed offsets read");
                 Some(reply.positions.first().map_or(0, |position| position.offset))
             }
             Err(trouble) => {
@@ -357,7 +357,7 @@ impl Client {
             let request = CreateTopic { name: name.to_owned(), partitions: 1, replication: 3, as_of, attempt, ..CreateTopic::default() };
             match self.ask::<TopicReply>(Kind::CreateTopic, &request, &[]).await {
                 Ok((reply, _)) => break reply.topic.unwrap().topic_id,
-                Err(Trouble::Refused(failure)) if failure.code() == Code::Outdated => self.book.mark("topics asked for by an old epoch"),
+                Err(Trouble::Refused(failure)) if failure.code() == Code::Outdated => self.book.mark("topic creations with a stale epoch"),
                 Err(trouble) => self.again(trouble).await,
             }
         };

@@ -82,13 +82,13 @@ fn for_seeds(ask_old_leader: impl Fn(Nodes) -> Vec<Failure>) {
     let is_uncertain = |failure: &Failure| [Code::Unavailable, Code::NotOwner].contains(&failure.code());
     assert!(said.iter().all(is_uncertain), "{said:?}");
     let believed = said.iter().any(|failure| failure.code() == Code::Unavailable);
-    assert!(believed, "none believed that it leads, the test has gone blind: {said:?}");
+    assert!(believed, "coverage lost: no deposed node still considered itself leader: {said:?}");
 }
 
 fn refused<T: std::fmt::Debug>(asked: Result<T, Trouble>) -> Failure {
     match asked {
         Err(Trouble::Refused(failure)) => failure,
-        other => panic!("an old leader says {other:?}"),
+        other => panic!("deposed leader returned {other:?}"),
     }
 }
 
@@ -107,7 +107,7 @@ fn deposed_leader_does_not_report_a_sequence_gap() {
             let (reply, _): (ProduceReply, _) = ask(&rt, leader, Kind::Produce, &Produce { batches, acks: 0 }, &batch).await.unwrap();
             reply.results.into_iter().next().unwrap()
         });
-        vec![said.failure.expect("a batch with a gap before it is taken")]
+        vec![said.failure.expect("a batch after a sequence gap must not be accepted")]
     });
 }
 
@@ -127,7 +127,7 @@ fn deposed_leader_does_not_report_divergence() {
             produce(&client, 1).await;
         };
         let said = nodes.depose(leader, meanwhile, move |rt| async move { fetch(&rt, leader, 2, false).await });
-        assert_eq!(said.diverging, None, "what it has not heard of is no other record");
+        assert_eq!(said.diverging, None, "missing records are not a divergence");
         vec![said.failure.expect("it knows nothing of the next record")]
     });
 }

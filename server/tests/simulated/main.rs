@@ -54,19 +54,19 @@ const WANTED: [&str; 21] = [
     "members that were forgotten, or fenced",
     "nodes cut off",
     "pauses of cores",
-    "positions committed",
-    "positions committed by members",
-    "positions read",
+    "offsets committed",
+    "offsets committed by members",
+    "committed offsets read",
     "power cuts",
     "records acknowledged",
     "records refused",
     "records seen",
-    "records with an unknown end",
-    "repeats found out",
-    "requests sent elsewhere",
+    "records with an unknown outcome",
+    "duplicates detected",
+    "redirects",
     "topics created",
     "topics deleted",
-    "tries again",
+    "retries",
 ];
 
 fn env(name: &str) -> Option<u64> {
@@ -121,7 +121,7 @@ fn client_observations_are_consistent_under_faults() {
     println!("{seeds} seeds from {first} on: {marks:#?}");
     assert!(failed.is_empty(), "seeds {failed:?}: SEED={} runs one again", failed[0]);
     let missing: Vec<&str> = WANTED.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
-    assert!(missing.is_empty(), "never met, the test has gone blind: {missing:?}");
+    assert!(missing.is_empty(), "coverage marks never hit: {missing:?}");
 }
 
 #[test]

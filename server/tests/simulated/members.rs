@@ -126,7 +126,7 @@ impl Member {
             let failed = asked.map(|(reply, _)| reply.failures.into_iter().next().and_then(|failed| failed.failure));
             match failed {
                 Ok(None) => {
-                    self.client.book.mark("positions committed by members");
+                    self.client.book.mark("offsets committed by members");
                     self.client.book.shared.borrow_mut()[partition as usize].keeps(next);
                     self.owned.insert(partition, next);
                     return;

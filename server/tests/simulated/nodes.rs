@@ -58,9 +58,9 @@ impl Nodes {
         let this = Self { sim, schedule: schedule.clone(), book };
         this.schedule.nodes.iter().for_each(|node| this.boot(*node));
         let count = this.schedule.nodes.len();
-        this.wait_for("all nodes are in", move |health| health.nodes.len() == count && health.nodes.iter().all(|node| node.up));
+        this.wait_for("all nodes have joined", move |health| health.nodes.len() == count && health.nodes.iter().all(|node| node.up));
         this.create_topic();
-        this.wait_for("the topic is whole", is_whole);
+        this.wait_for("the topic is fully replicated", is_whole);
         this
     }
 
@@ -124,7 +124,7 @@ impl Nodes {
     pub(crate) fn wait_for(&self, what: &str, enough: impl Fn(&DescribeClusterReply) -> bool + 'static) {
         let servers = self.book.servers.clone();
         let asked = self.sim.block_on(CLIENTS, move |rt| async move {
-            let mut said = "nobody answers".to_owned();
+            let mut said = "no node responded".to_owned();
             let until = rt.mono() + WHOLE_WITHIN.as_nanos() as u64;
             while rt.mono() < until {
                 for at in &servers {
@@ -139,7 +139,7 @@ impl Nodes {
             Err(said)
         });
         if let Err(said) = asked.unwrap() {
-            panic!("waited in vain until {what}: {said}; ended: {:?}", self.ended());
+            panic!("timed out waiting until {what}: {said}; halted: {:?}", self.ended());
         }
     }
 
@@ -163,8 +163,8 @@ impl Nodes {
             return;
         }
         if let Some(why) = self.sim.halted(node) {
-            assert!(why.contains(NOT_TAKEN_IN), "node {node} ended by itself: {why}");
-            self.book.mark("nodes that were not taken in");
+            assert!(why.contains(NOT_TAKEN_IN), "node {node} halted: {why}");
+            self.book.mark("failed joins");
         }
         self.sim.restart(node);
         self.boot(node);

@@ -18,11 +18,11 @@ fn health_problems_are_reported() {
     let with = |change: &dyn Fn(&mut DescribeClusterReply, &mut MetadataReply)| {
         let (mut cluster, mut metadata) = healthy();
         change(&mut cluster, &mut metadata);
-        missing(&cluster, &metadata, 3).expect("something is missing")
+        missing(&cluster, &metadata, 3).expect("a problem is reported")
     };
     assert_eq!(with(&|c, _| c.nodes[1].up = false), "2 of 3 nodes are up");
-    assert_eq!(with(&|c, _| c.meta_leader = 0), "nobody leads the meta group");
-    assert_eq!(with(&|c, _| c.leaderless = gone()), "nobody leads t [0]");
+    assert_eq!(with(&|c, _| c.meta_leader = 0), "no leader for the meta group");
+    assert_eq!(with(&|c, _| c.leaderless = gone()), "no leader for t [0]");
     assert_eq!(with(&|c, _| c.under_replicated = gone()), "replicas are missing or behind: t [0]");
-    assert_eq!(with(&|_, m| m.topics[0].partitions[0].replicas.truncate(1)), "t has not got all its replicas");
+    assert_eq!(with(&|_, m| m.topics[0].partitions[0].replicas.truncate(1)), "t has too few replicas");
 }

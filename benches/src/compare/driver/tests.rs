@@ -15,7 +15,7 @@ fn output_lines_are_classified() {
     assert_eq!(Line::parse("measuring\n").expect("a mark"), Line::Begin);
     assert_eq!(Line::parse("measured").expect("a mark"), Line::End);
     assert_eq!(Line::parse("SLF4J: no binding").expect("a remark"), Line::Remark);
-    assert!(Line::parse("{\"client\":").is_err(), "figures that are cut off");
+    assert!(Line::parse("{\"client\":").is_err(), "truncated report");
 }
 
 #[test]

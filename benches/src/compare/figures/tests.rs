@@ -57,5 +57,5 @@ fn system_that_misses_the_rate_is_reported() {
     let systems: Vec<Side> = ["we", "they", "others"].map(|name| Side { name: name.into(), on: Vec::new() }).into();
     let remarks = remarks(&[row(Unit::RecordsPerS), row(Unit::Ns)], &systems, 500);
     assert_eq!(remarks.len(), 2, "{remarks:?}");
-    assert_eq!(remarks[0], "they took 101/s where 500 were sent (java: reached): its latencies are those of a queue");
+    assert_eq!(remarks[0], "they reached 101/s at a target rate of 500 (java: reached): its latencies include queueing delay");
 }

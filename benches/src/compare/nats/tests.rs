@@ -14,11 +14,11 @@ fn response_is_found_in_server_output() {
 #[test]
 fn errors_eof_and_no_responders_fail() {
     let error = said("MSG _INBOX.probe 1 26\r\n{\"error\":{\"err_code\":10059}}\r\n").expect_err("cut off");
-    assert_eq!(error.to_string(), "an answer that is no JSON");
+    assert_eq!(error.to_string(), "response is not valid JSON");
     let error = said("MSG _INBOX.probe 1 28\r\n{\"error\":{\"err_code\":10059}}\r\n").expect_err("an error");
     assert!(error.to_string().contains("10059"), "{error}");
     assert!(said("INFO {}\r\n").is_err());
-    assert!(said("HMSG _INBOX.probe 1 16 16\r\nNATS/1.0 503\r\n\r\n").expect_err("nobody").to_string().contains("nobody"));
+    assert!(said("HMSG _INBOX.probe 1 16 16\r\nNATS/1.0 503\r\n\r\n").expect_err("status 503").to_string().contains("no responders"));
     assert!(said("-ERR 'Authorization Violation'\r\n").is_err());
 }
 

@@ -3,7 +3,7 @@
 //! A record's value starts with its identity, from which all its other bytes are derived. A reader can therefore verify that the record was sent, by which producer, to which partition, and that every byte is correct. The format is
 //!
 //! ```text
-//! topic#life/partition producer number|filler ...
+//! topic#incarnation/partition producer number|filler ...
 //! ```
 //!
 //! where `incarnation` increases when a topic is recreated, and `number` counts a producer's records in a partition from 0. A record is entered before it is passed to the client, and its ack after the client has received it. The ledger therefore knows every record the server can hold, whenever a crash happens.
@@ -238,7 +238,7 @@ impl Ledger {
         self.sums.undelivered += u64::from(!acked);
         let lane = self.lane(label);
         let known = lane.senders.get_mut(&id.producer).and_then(|s| s.fates.get_mut(id.number as usize));
-        *known.expect("only what was entered is decided") = fate;
+        *known.expect("a record is registered before its outcome is recorded") = fate;
         if let Fate::Refused = fate
             && let Some(offset) = lane.seen.iter().find_map(|(offset, seen)| (*seen == id).then_some(*offset))
         {
@@ -326,7 +326,7 @@ impl Ledger {
     /// Checks that a member's position is not below the offset committed before the partition was assigned to it.
     pub(crate) fn stands(&mut self, group: &str, label: &str, offset: u64, committed: u64) {
         self.wrong.unless(offset >= committed, || {
-            format!("group {group}, {label}: its member stands at {offset}, and {committed} was committed before")
+            format!("group {group}, {label}: member is at offset {offset}, but {committed} was committed before")
         });
     }
 
@@ -334,14 +334,14 @@ impl Ledger {
     pub(crate) fn told(&mut self, group: &str, label: &str, told: Option<u64>, committed: u64) {
         if told.is_none_or(|told| told < committed) {
             let history = self.positions.get(&(group.to_owned(), label.to_owned())).map(|p| p.history(told)).unwrap_or_default();
-            let asked = format!("and {committed} was committed before it was asked for{history}");
-            self.wrong.add(format!("group {group}, {label}: the position was told as {told:?}, {asked}"));
+            let asked = format!("but {committed} was committed before the request{history}");
+            self.wrong.add(format!("group {group}, {label}: offset fetch returned {told:?}, {asked}"));
         }
     }
 
     /// Checks that a reader received the expected next offset.
     pub(crate) fn reads_on(&mut self, label: &str, due: u64, offset: u64) {
-        self.wrong.unless(offset == due, || format!("{label}: a reader got offset {offset}, where {due} was due"));
+        self.wrong.unless(offset == due, || format!("{label}: a reader got offset {offset}, expected {due}"));
     }
 
     /// Returns the highest end offset of a partition that readers have observed.
@@ -398,7 +398,7 @@ impl Ledger {
         wrong.unless(end >= lane.end, || format!("{label} ends at {end}; a reader saw it end at {} or later", lane.end));
         let mut due = start;
         for (offset, id) in reads {
-            wrong.unless(*offset == due, || format!("{label}@{offset}: {id}, where offset {due} was due"));
+            wrong.unless(*offset == due, || format!("{label}@{offset}: {id}, expected offset {due}"));
             due = offset + 1;
         }
         wrong.unless(due == end, || format!("{label}: reading ended at {due}, before the end at {end}"));
@@ -415,8 +415,8 @@ impl Ledger {
         for (topic, (_, presence)) in &self.topics {
             let is_there = names.contains(topic);
             match presence {
-                Presence::There if !is_there => self.wrong.add(format!("topic {topic} was created and is not there")),
-                Presence::Gone if is_there => self.wrong.add(format!("topic {topic} was deleted and is there")),
+                Presence::There if !is_there => self.wrong.add(format!("topic {topic} was created but does not exist")),
+                Presence::Gone if is_there => self.wrong.add(format!("topic {topic} was deleted but still exists")),
                 _ => {}
             }
         }
@@ -429,11 +429,11 @@ impl Ledger {
     pub(crate) fn check_positions(&mut self, group: &str, found: &BTreeMap<String, u64>) {
         for ((_, label), position) in self.positions.iter().filter(|((name, _), _)| name == group) {
             let what = match (position.acked, found.get(label)) {
-                (Some(acked), None) => format!("position {acked} was committed and is lost"),
+                (Some(acked), None) => format!("committed offset {acked} was lost"),
                 (Some(acked), Some(now)) if *now < acked => {
-                    format!("position {acked} was committed, it is {now}{}", position.history(Some(*now)))
+                    format!("committed offset regressed from {acked} to {now}{}", position.history(Some(*now)))
                 }
-                (_, Some(now)) if *now > position.attempted => format!("it is {now}, no more than {} was committed", position.attempted),
+                (_, Some(now)) if *now > position.attempted => format!("committed offset is {now}, but at most {} was committed", position.attempted),
                 _ => continue,
             };
             self.wrong.add(format!("group {group}, {label}: {what}"));

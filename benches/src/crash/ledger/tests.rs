@@ -203,12 +203,12 @@ fn lost_committed_offsets_and_topics_are_found() {
         assert_eq!(ledger.wrong.count, wrong, "{offset}");
     }
     ledger.told("g", T, None, 5);
-    finds(&ledger.wrong.listed, "was told as None, and 5 was committed");
+    finds(&ledger.wrong.listed, "offset fetch returned None, but 5 was committed");
     ledger.told("g", T, Some(5), 7);
     finds(&ledger.wrong.listed, "(the commit of 5 took 3.0s)");
     ledger.reads_on(T, 3, 3);
     ledger.reads_on(T, 4, 3);
-    finds(&ledger.wrong.listed, "a reader got offset 3, where 4 was due");
+    finds(&ledger.wrong.listed, "a reader got offset 3, expected 4");
     let mut ledger = Ledger::default();
     for topic in ["a", "b", "c"] {
         ledger.creating(topic);

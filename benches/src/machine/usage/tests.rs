@@ -11,22 +11,22 @@ fn a_name_with_parentheses_and_spaces_does_not_shift_the_fields() {
 
 #[test]
 fn our_own_process_uses_cpu_and_memory() {
-    let before = Process::look(std::process::id()).expect("we exist");
+    let before = Process::look(std::process::id()).expect("/proc is readable");
     let cpus = crate::sys::cpus_allowed().expect("there are some");
-    let busy = busy_s(&cpus).expect("the kernel tells");
+    let busy = busy_s(&cpus).expect("/proc/stat is readable");
     // Spin until enough CPU time is used, so that the test does not depend on machine load.
     let after = loop {
         for n in 0..1_000_000 {
             std::hint::black_box(n);
         }
-        let now = Process::look(std::process::id()).expect("we exist");
+        let now = Process::look(std::process::id()).expect("/proc is readable");
         if now.cpu.since(before.cpu).total_s() >= 0.05 {
             break now;
         }
     };
-    assert!(busy_s(&cpus).expect("the kernel tells") > busy);
-    assert!(all_busy_s().expect("the kernel tells") > busy);
-    assert_eq!(busy_s(&[]).expect("the kernel tells"), 0.0);
+    assert!(busy_s(&cpus).expect("/proc/stat is readable") > busy);
+    assert!(all_busy_s().expect("/proc/stat is readable") > busy);
+    assert_eq!(busy_s(&[]).expect("/proc/stat is readable"), 0.0);
     assert!(after.rss_bytes > 100_000 && after.rss_peak_bytes >= after.rss_bytes);
     assert!(!after.threads.is_empty());
     assert!(Process::look(u32::MAX).is_err());

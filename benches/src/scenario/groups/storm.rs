@@ -23,7 +23,7 @@ pub(super) async fn storms(args: &GroupsArgs, cluster: &mut Cluster, progress: &
         .map(|n| (format!("{TOPIC}-{n}"), MADE_AT_ONCE.min(args.groups - n * MADE_AT_ONCE)))
         .collect();
     for (name, partitions) in &names {
-        progress.set_message(format!("making topic {name}"));
+        progress.set_message(format!("creating topic {name}"));
         admin.create_topic(NewTopic::new(name).partitions(u32::try_from(*partitions)?)).await?;
     }
     let topics: Vec<String> = names.into_iter().map(|(name, _)| name).collect();
@@ -44,14 +44,14 @@ async fn storm(args: &GroupsArgs, cluster: &mut Cluster, topics: &[String], vict
     let led = leaders(cluster, topics).await?.iter().filter(|leader| **leader == victim).count();
     cluster.kill(victim).await?;
     let before = cpu_s(cluster);
-    let killed = watch(cluster, topics, Some(victim), args.calm).await.context("after it was killed")?;
+    let killed = watch(cluster, topics, Some(victim), args.calm).await.context("after killing the node")?;
     let killed_cpu_s = cpu_s(cluster) - before;
     let before = cpu_s(cluster);
     let began = Instant::now();
     cluster.launch(victim)?;
     cluster.up().await?;
     let serves = began.elapsed();
-    let back = watch(cluster, topics, None, args.calm).await.context("after it was started again")?;
+    let back = watch(cluster, topics, None, args.calm).await.context("after restarting the node")?;
     cluster.whole(WHOLE_TIMEOUT).await?;
     Ok(Storm {
         idle_cpus,
@@ -95,7 +95,7 @@ async fn watch(cluster: &Cluster, topics: &[String], gone: Option<usize>, calm: 
         if let Some(led) = led.filter(|_| began.elapsed() >= settled + calm) {
             return Ok(Seen { led, settled: settled.max(led) });
         }
-        ensure!(began.elapsed() < WHOLE_TIMEOUT, "leads come and go after {WHOLE_TIMEOUT:?}");
+        ensure!(began.elapsed() < WHOLE_TIMEOUT, "leadership is still changing after {WHOLE_TIMEOUT:?}");
         sleep(LOOK).await;
     }
 }
@@ -111,7 +111,7 @@ async fn leaders(cluster: &Cluster, topics: &[String]) -> Result<Vec<usize>> {
 /// Returns the number of partitions that no responding node claims to lead.
 async fn leaderless(cluster: &Cluster) -> Result<usize> {
     let serving = cluster.serving();
-    let mut conn = Conn::open(serving.first().context("no node serves")?).await?;
+    let mut conn = Conn::open(serving.first().context("no node is running")?).await?;
     let reply: DescribeClusterReply = conn.ask(Kind::DescribeCluster, &DescribeCluster {}).await?;
     Ok(reply.leaderless.iter().map(|topic| topic.partitions.len()).sum())
 }

@@ -128,7 +128,7 @@ impl Summary {
             "{} groups on 3 nodes, each with a replica on each; times from the kill, and from the start of the process\n",
             show_count(self.groups as f64)
         );
-        out += "idle CPU   it led   killed: all led  settled  CPU   started: serves  all led  settled  CPU\n";
+        out += "idle CPU      led   killed: elected   stable  CPU   started:  ready  elected   stable  CPU\n";
         for s in &self.storms {
             out += &format!(
                 "{:>7.1} % {:>8} {:>13.2} s {:>6.2} s {:>4.1} s {:>11.2} s {:>6.2} s {:>6.2} s {:>4.1} s\n",
@@ -143,7 +143,7 @@ impl Summary {
                 s.back_cpu_s
             );
         }
-        out += &format!("leads stay where they are within {STORM_MAX_S:.0} s of a start: {}\n", met(self.storm_is_met()));
+        out += &format!("leadership stable within {STORM_MAX_S:.0} s of a restart: {}\n", met(self.storm_is_met()));
         out
     }
 }

@@ -112,23 +112,23 @@ impl NativeConsumer {
     }
 
     fn took(&mut self, frame: &Frame, chunk: &mut Chunk) -> Result<()> {
-        let (asked, part) = self.under_way.pop_front().context("an answer to no fetch")?;
+        let (asked, part) = self.under_way.pop_front().context("received a response with no fetch in flight")?;
         let reply: FetchReply = answer(frame)?;
         let parts = part.map_or(0..self.parts.len(), |n| n..n + 1);
-        ensure!(reply.partitions.len() == parts.len(), "{} partitions, {} were asked for", reply.partitions.len(), parts.len());
+        ensure!(reply.partitions.len() == parts.len(), "fetch response has {} partitions, expected {}", reply.partitions.len(), parts.len());
         let mut rest = &frame.payload[..];
         for (n, fetched) in parts.zip(&reply.partitions) {
             let part = &mut self.parts[n];
             if let Some(failure) = &fetched.failure {
                 bail!("reading partition {} of {}: {}", part.place.partition, part.place.topic, describe(failure));
             }
-            let (bytes, behind) = rest.split_at_checked(fetched.len as usize).context("an answer shorter than it says")?;
+            let (bytes, behind) = rest.split_at_checked(fetched.len as usize).context("fetch payload is shorter than its declared length")?;
             rest = behind;
             part.next = part.next.max(fetched.next_offset);
             for batch in split(bytes) {
-                let (header, batch) = batch.context("a batch that was read")?;
+                let (header, batch) = batch.context("parsing a fetched batch")?;
                 if self.verify {
-                    check(batch).context("a batch that was read")?;
+                    check(batch).context("verifying a fetched batch")?;
                 }
                 chunk.records += u64::from(header.count);
                 let stamp = self.stamp_at.and_then(|at| batch.get(at..at + STAMP_BYTES)?.try_into().ok());
@@ -140,7 +140,7 @@ impl NativeConsumer {
         self.empty = if frame.payload.is_empty() { self.empty + 1 } else { 0 };
         ensure!(
             self.reading == Reading::Follow || self.empty < EMPTY_MAX,
-            "the server answers with nothing, though there should be records"
+            "the server keeps returning empty fetch responses before the end offset"
         );
         if let Some(n) = part {
             let part = &mut self.parts[n];

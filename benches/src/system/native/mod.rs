@@ -60,7 +60,7 @@ impl Native {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| anyhow::anyhow!("no server is named")))
+        Err(last.unwrap_or_else(|| anyhow::anyhow!("no server address specified")))
     }
 
     /// Returns the locations of all partitions of `topics`, in order.
@@ -71,13 +71,13 @@ impl Native {
         let mut out = Vec::new();
         for topic in topics {
             let info = reply.topics.iter().find(|info| info.name == topic.name);
-            let info = info.with_context(|| format!("the server does not know its topic {}", topic.name))?;
+            let info = info.with_context(|| format!("topic {} is missing from the metadata response", topic.name))?;
             if let Some(failure) = &info.failure {
                 bail!("topic {}: {}", topic.name, failure.message);
             }
             for partition in &info.partitions {
                 let endpoint = reply.endpoints.get(partition.endpoint as usize);
-                let endpoint = endpoint.with_context(|| format!("metadata names endpoint {}, which it lacks", partition.endpoint))?;
+                let endpoint = endpoint.with_context(|| format!("metadata refers to unknown endpoint {}", partition.endpoint))?;
                 let owner = format!("{}:{}", endpoint.host, endpoint.port);
                 out.push(Place { topic: topic.name.clone(), partition: partition.partition, owner });
             }
@@ -101,7 +101,7 @@ impl Native {
                 .map(|p| ListOffset { topic: p.topic.clone(), partition: p.partition, time_ms, committed: false, leader_epoch: None })
                 .collect::<Vec<_>>();
             let reply: ListOffsetsReply = conn.ask(Kind::ListOffsets, &ListOffsets { partitions }).await?;
-            ensure!(reply.results.len() == places.len(), "{} answers to {} look-ups", reply.results.len(), places.len());
+            ensure!(reply.results.len() == places.len(), "ListOffsets returned {} results for {} partitions", reply.results.len(), places.len());
             if let Some(failure) = reply.results.iter().find_map(|r| r.failure.as_ref()) {
                 bail!("looking up offsets: {}", failure.message);
             }

@@ -53,7 +53,7 @@ pub struct NativeProducer {
 
 /// Returns the byte offset of the send timestamp in a batch: the start of the first value.
 pub(crate) fn stamp_at(shape: &Shape) -> Result<usize> {
-    ensure!(shape.takes_stamps(), "times from end to end need values of {STAMP_BYTES} bytes at least, and no compression by the producer");
+    ensure!(shape.takes_stamps(), "end-to-end latency requires values of at least {STAMP_BYTES} bytes and no producer compression");
     // Build two batches whose first values differ in every byte. The first difference after the header is the start of that value.
     let build = |byte: u8| {
         let mut records = shape.batch(0);

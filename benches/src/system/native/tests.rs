@@ -101,7 +101,7 @@ fn errors_include_their_cause() {
     let error = runtime.block_on(system.producer(spec(&missing, Shape::single(10)))).expect_err("no such topic");
     assert!(format!("{error:#}").contains("no such topic"), "{error:#}");
     let nobody = Native::new(&["127.0.0.1:1".into()]);
-    let error = runtime.block_on(nobody.describe()).expect_err("nobody is there");
+    let error = runtime.block_on(nobody.describe()).expect_err("no server is listening");
     assert!(format!("{error:#}").contains("connecting to 127.0.0.1:1"), "{error:#}");
 }
 

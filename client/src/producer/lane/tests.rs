@@ -27,7 +27,7 @@ impl Server {
     fn takes(&mut self, number: u64) -> bool {
         assert!(
             number + IN_FLIGHT_MAX as u64 > self.last,
-            "batch {number} comes again, and the server remembers those behind {}",
+            "batch {number} was resent, but the server only remembers batches after {}",
             self.last - 5
         );
         let follows = number <= self.last + 1;

@@ -27,7 +27,7 @@ proptest! {
             let n = (*cuts.next().expect("endless")).min(rest.len());
             buf.extend_from_slice(&rest[..n]);
             rest = &rest[n..];
-            while let Some(frame) = DECODER.decode(&mut buf).expect("a sound stream") {
+            while let Some(frame) = DECODER.decode(&mut buf).expect("a valid stream") {
                 got.push(frame);
             }
         }

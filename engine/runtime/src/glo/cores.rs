@@ -57,7 +57,7 @@ impl Backend for GloRt {
         main: impl FnOnce(Self) -> Fut,
     ) -> T {
         if let Err(why) = pulse.starting() {
-            tracing::warn!(core = plan.core.0, %why, "a core that falls asleep while it starts cannot be woken");
+            tracing::warn!(core = plan.core.0, %why, "failed to install the wake-up signal; the core may hang during startup");
         }
         executor.run(async move {
             let rt = door(plan, pool);

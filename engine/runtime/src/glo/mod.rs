@@ -5,7 +5,7 @@
 //! - Tasks in latency-sensitive queues can lose cross-thread wake-ups. Neither of our queues is latency-sensitive.
 //! - The first file that an executor opens on a device is probed for polled I/O, and an empty file breaks all later reads. Each executor first opens a non-empty file in each data directory (see [`crate::cores`]).
 //! - A task panic would stop one executor and leave the others running. Panics are caught and halt the node.
-#![expect(clippy::disallowed_methods, reason = "this is the door: here the world is touched")]
+#![expect(clippy::disallowed_methods, reason = "the runtime implements real I/O and clocks")]
 
 mod cores;
 mod file;

@@ -35,8 +35,8 @@ pub struct GloConn {
 impl GloConn {
     pub(super) fn new(stream: TcpStream) -> Result<Self> {
         stream.set_nodelay(true).map_err(|e| net_error("set TCP_NODELAY", e))?;
-        let peer = stream.peer_addr().map_err(|e| net_error("ask for the peer's address", e))?;
-        let local = stream.local_addr().map_err(|e| net_error("ask for the local address", e))?;
+        let peer = stream.peer_addr().map_err(|e| net_error("get peer address", e))?;
+        let local = stream.local_addr().map_err(|e| net_error("get local address", e))?;
         Ok(Self { stream: Rc::new(RefCell::new(stream)), peer, local })
     }
 }

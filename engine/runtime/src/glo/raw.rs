@@ -1,5 +1,5 @@
 //! Safe wrappers for the few calls that need `unsafe`.
-#![expect(unsafe_code, reason = "uninitialised spare capacity and sendmsg have no safe face in our dependencies")]
+#![expect(unsafe_code, reason = "uninitialised spare capacity and sendmsg have no safe API in our dependencies")]
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::{

@@ -38,11 +38,11 @@ fn keeps_the_order_of_each_sender_and_loses_nothing() {
 #[test]
 fn send_returns_the_message_when_full_or_closed() {
     let (sender, mut receiver) = mailbox(2);
-    sender.try_send(1).expect("room");
-    sender.try_send(2).expect("room");
+    sender.try_send(1).expect("capacity");
+    sender.try_send(2).expect("capacity");
     assert!(matches!(sender.try_send(3), Err(TrySendError::Full(3))));
     assert_eq!(receiver.try_recv(), Some(1));
-    sender.try_send(3).expect("room again");
+    sender.try_send(3).expect("capacity");
     assert_eq!(receiver.depth(), 2);
     drop(receiver);
     assert!(matches!(sender.try_send(4), Err(TrySendError::Closed(4))));
@@ -53,7 +53,7 @@ fn send_returns_the_message_when_full_or_closed() {
 fn takes_many_at_once_and_ends_with_the_last_sender() {
     let (sender, mut receiver) = mailbox(16);
     for n in 0..10 {
-        sender.try_send(n).expect("room");
+        sender.try_send(n).expect("capacity");
     }
     let mut got = Vec::new();
     assert_eq!(block_on(receiver.recv_many(&mut got, 4)), 4);

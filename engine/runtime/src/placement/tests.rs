@@ -40,7 +40,7 @@ mod synthetic {
         assert_eq!(cpus(&within(&big, &[6, 7], 2), Wanted::Count(2)), [6, 7]);
         let all: Vec<usize> = (0..64).collect();
         assert_eq!(cpus(&within(&big, &all, 3), Wanted::All), [0, 32, 2], "a quota of three CPUs' time");
-        assert_eq!(cpus(&within(&big, &all, 3), Wanted::Count(4)).len(), 4, "who names a number gets it");
+        assert_eq!(cpus(&within(&big, &all, 3), Wanted::Count(4)).len(), 4, "an explicit count overrides the quota");
     }
 }
 
@@ -54,10 +54,10 @@ fn uneven_numa_nodes_are_fully_used() {
 fn invalid_selection_is_rejected_with_details() {
     let two = machine(&[(2, 0, 0), (3, 1, 0)]);
     let refused = |wanted: Wanted| Placement::plan(&two, wanted, true).expect_err("refused").to_string();
-    assert_eq!(refused(Wanted::Count(3)), "3 cores are asked for, but only 2 CPUs may be used (2-3)");
-    assert_eq!(refused(Wanted::Count(usize::MAX)), format!("{} cores are asked for, but only 2 CPUs may be used (2-3)", usize::MAX));
-    assert_eq!(refused(Wanted::Count(0)), "no core is asked for, and a node has at least one");
-    assert_eq!(refused(Wanted::Cpus(vec![])), "no core is asked for, and a node has at least one");
+    assert_eq!(refused(Wanted::Count(3)), "3 cores requested, but only 2 CPUs may be used (2-3)");
+    assert_eq!(refused(Wanted::Count(usize::MAX)), format!("{} cores requested, but only 2 CPUs may be used (2-3)", usize::MAX));
+    assert_eq!(refused(Wanted::Count(0)), "a node needs at least one core");
+    assert_eq!(refused(Wanted::Cpus(vec![])), "a node needs at least one core");
     assert_eq!(refused(Wanted::Cpus(vec![2, 4])), "CPU 4 may not be used; 2-3 may");
     assert_eq!(refused(Wanted::Cpus(vec![3, 3])), "CPU 3 is named twice");
     assert!(Placement::plan(&two, Some(3), false).is_err(), "unpinned cores need CPUs too");

@@ -27,7 +27,7 @@ fn computing_is_batch_work_and_calls_have_threads_of_their_own() {
     let (held, beside) = block_on(futures_lite::future::zip(held, beside));
     assert_eq!(held.expect("runs"), 3);
     let (name, policy) = beside;
-    assert!(name.is_some_and(|name| name.starts_with("calls-")) && policy == ours, "calls run beside, as what we are");
+    assert!(name.is_some_and(|name| name.starts_with("calls-")) && policy == ours, "blocking calls run on their own threads with the inherited policy");
     let failed = block_on(pool.compute("panic", || panic!("on purpose")));
     assert!(matches!(failed, Err(IoError::JobPanicked { job: "panic", .. })), "{failed:?}");
     assert_eq!(block_on(pool.compute("after", || 7)).expect("the thread goes on"), 7);

@@ -70,17 +70,17 @@ fn watch() -> Watched {
 
 pub(super) fn going(watched: &Watched) -> Check {
     const NAME: &str = "clock";
-    const KEEP: &str = "let chrony or systemd-timesyncd keep it, by slewing rather than by stepping";
+    const KEEP: &str = "run chrony or systemd-timesyncd, configured to slew rather than step";
     let ms = |d: Duration| d.as_secs_f64() * 1000.0;
     if watched.now.is_none_or(|now| now.as_secs() < WRITTEN_S) {
-        return Check::warn(NAME, "the wall clock is years behind", "set it: retention and timestamps go by it");
+        return Check::warn(NAME, "the wall clock is years behind", "set the clock: retention and timestamps depend on it");
     }
     match watched.wall {
-        None => Check::warn(NAME, "the wall clock went back while it was watched", KEEP),
+        None => Check::warn(NAME, "the wall clock went backwards during the check", KEEP),
         Some(wall) if wall.abs_diff(watched.mono) > PART_MAX => {
             Check::warn(NAME, format!("the wall clock went {:.1} ms in {:.1} ms", ms(wall), ms(watched.mono)), KEEP)
         }
-        Some(_) => Check::ok(NAME, "goes forward, in step with the monotonic one"),
+        Some(_) => Check::ok(NAME, "no drift against the monotonic clock"),
     }
 }
 
@@ -88,13 +88,13 @@ pub(super) fn kept(state: &io::Result<ClockState>) -> Check {
     const NAME: &str = "time synchronisation";
     match state {
         Ok(ClockState { synchronised: true, error_us_max }) => {
-            Check::ok(NAME, format!("kept in step, at most {:.1} ms off", *error_us_max as f64 / 1000.0))
+            Check::ok(NAME, format!("synchronised, at most {:.1} ms off", *error_us_max as f64 / 1000.0))
         }
         Ok(ClockState { synchronised: false, .. }) => Check::warn(
             NAME,
-            "nobody keeps the wall clock in step with others",
-            "run chrony or systemd-timesyncd on the host: timestamps, retention by time and reading from a time go by this clock",
+            "the wall clock is not synchronised",
+            "run chrony or systemd-timesyncd on the host: timestamps, time-based retention and offset lookup by time depend on this clock",
         ),
-        Err(error) => Check::hint(NAME, format!("not visible from here: {error}"), "see on the host that chrony or systemd-timesyncd runs"),
+        Err(error) => Check::hint(NAME, format!("not visible from here: {error}"), "check that chrony or systemd-timesyncd runs on the host"),
     }
 }

@@ -118,10 +118,10 @@ pub(super) fn file_system(mount: Option<&Mount>, dir: &Path) -> Check {
         "btrfs" | "zfs" | "bcachefs" | "f2fs" => Check::warn(
             NAME,
             found,
-            "ext4 or XFS: this one writes elsewhere each time, so that journal files that are written again gain nothing",
+            "use ext4 or XFS: on a copy-on-write file system, recycling journal files has no benefit",
         ),
         "overlay" | "aufs" => {
-            Check::warn(NAME, found, "keep the data on a volume: what is in the container's own layer goes with the container, and is slow")
+            Check::warn(NAME, found, "keep the data on a volume: the container's writable layer is slow and is deleted with the container")
         }
         "tmpfs" | "ramfs" => {
             Check::warn(NAME, found, "choose a directory on a disk with --data: memory is empty after a restart of the machine")
@@ -129,10 +129,10 @@ pub(super) fn file_system(mount: Option<&Mount>, dir: &Path) -> Check {
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "ceph" | "glusterfs" => Check::warn(
             NAME,
             found,
-            "use a local disk or a block volume: what a sync means here is up to a server, and so is whether a lock holds",
+            "use a local disk or a block volume: on a network file system, sync and lock guarantees depend on the server",
         ),
         kind if kind.starts_with("fuse") => {
-            Check::warn(NAME, found, "use ext4 or XFS on a local disk: what a sync means here is up to a program")
+            Check::warn(NAME, found, "use ext4 or XFS on a local disk: on FUSE, sync guarantees depend on the implementation")
         }
         _ => Check::hint(NAME, found, "Millpond is tested on ext4 and XFS"),
     }
@@ -178,7 +178,7 @@ pub(super) fn blocks(device: &Device) -> Check {
             format!("choose a disk with logical blocks of at most {BLOCK_BYTES} B: files are written in units of that"),
         )
     } else if *physical > BLOCK_BYTES as u64 {
-        Check::warn(NAME, found, "a write of 4 KiB makes this disk read and write a larger block; a power cut may then hurt its neighbours")
+        Check::warn(NAME, found, "a 4 KiB write causes a read-modify-write of a larger block; a power failure may then corrupt adjacent data")
     } else {
         Check::ok(NAME, found)
     }
@@ -187,16 +187,16 @@ pub(super) fn blocks(device: &Device) -> Check {
 pub(super) fn room(space: io::Result<Space>) -> Check {
     const NAME: &str = "free space";
     match space {
-        Err(error) => Check::warn(NAME, format!("cannot be read: {error}"), "look with `df`"),
+        Err(error) => Check::warn(NAME, format!("cannot be read: {error}"), "check with `df`"),
         Ok(Space { free, total }) => {
             let found = format!("{} of {}", bytes_text(free), bytes_text(total));
             if free < FREE_MIN {
-                Check::fail(NAME, found, "free some: a node needs 256 MiB to start, and up to 1 GiB per core for its journal")
+                Check::fail(NAME, found, "free some space: a node needs 256 MiB to start, and up to 1 GiB per core for its journal")
             } else if free < FREE_GOOD {
                 Check::warn(
                     NAME,
                     found,
-                    "make room, or set retention by bytes: the journal takes up to 1 GiB per core, and appends are refused when the disk is full",
+                    "free some space, or set retention by bytes: the journal takes up to 1 GiB per core, and appends are refused when the disk is full",
                 )
             } else {
                 Check::ok(NAME, found)
@@ -255,7 +255,7 @@ pub(super) fn syncs(measured: Result<Vec<Duration>, Refused>, dir: &Path) -> Vec
             let found = format!("cannot {doing} in {}: {error}", dir.display());
             let advice = match error.raw_os_error() {
                 Some(libc::EACCES | libc::EPERM) => {
-                    "give the user of the server the right to write there, or choose another directory with --data"
+                    "give the server's user write permission, or choose another directory with --data"
                 }
                 Some(libc::EROFS) => "mount it for writing, or choose another directory with --data",
                 Some(libc::ENOSPC | libc::EDQUOT) => "free some space",

@@ -54,17 +54,17 @@ pub(super) fn ring(tried: io::Result<()>, disabled: Option<&str>, seccomp: bool)
     };
     let found = format!("no ring can be set up: {error}");
     let advice = match (error.raw_os_error(), disabled) {
-        (Some(libc::EPERM), Some("2")) => "run `sysctl -w kernel.io_uring_disabled=0` on the host: it is switched off for everybody",
+        (Some(libc::EPERM), Some("2")) => "run `sysctl -w kernel.io_uring_disabled=0` on the host: io_uring is disabled for all users",
         (Some(libc::EPERM), Some("1")) => {
             "run `sysctl -w kernel.io_uring_disabled=0` on the host, or make the user a member of the group in kernel.io_uring_group"
         }
-        (Some(libc::EPERM | libc::EACCES), _) if !seccomp => "look for what forbids it: a security module such as SELinux or AppArmor",
+        (Some(libc::EPERM | libc::EACCES), _) if !seccomp => "check whether a security module such as SELinux or AppArmor blocks io_uring",
         (Some(libc::EPERM | libc::EACCES), _) => FILTER,
         (Some(libc::ENOSYS), _) if seccomp => FILTER,
         (Some(libc::ENOSYS), _) => "use a kernel that was built with CONFIG_IO_URING; gVisor and WSL 1 have none",
         (Some(libc::ENOMEM), _) => "raise the limit of locked memory: `ulimit -l 65536`, or LimitMEMLOCK=64M in the unit",
         (Some(libc::EMFILE | libc::ENFILE), _) => "raise the limit of open files: `ulimit -n 65536`, or LimitNOFILE=65536 in the unit",
-        _ => "see what the kernel log says (`dmesg`)",
+        _ => "check the kernel log (`dmesg`)",
     };
     Check::fail(NAME, found, advice)
 }

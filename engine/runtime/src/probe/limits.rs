@@ -31,7 +31,7 @@ pub(super) fn memlock(limit: Limit, cores: usize) -> Check {
     }
     let mib = good.div_ceil(1024 * 1024);
     let raise = format!("`ulimit -l {}`, LimitMEMLOCK={mib}M in the unit, or --ulimit memlock={} for a container", mib * 1024, mib << 20);
-    Check::hint(NAME, format!("{found} for {cores} cores"), format!("should a core fail to start for want of memory, raise it: {raise}"))
+    Check::hint(NAME, format!("{found} for {cores} cores"), format!("if a core fails to start with an out-of-memory error, raise the limit: {raise}"))
 }
 
 pub(super) fn files(limit: Limit) -> Check {

@@ -27,10 +27,10 @@ pub(super) fn cpus(topology: &Topology) -> Check {
     );
     if topology.granted() < topology.physical_cores() {
         let advice =
-            format!("the container is granted the time of {} CPUs: give it whole CPUs (a cpuset) instead of a quota", topology.granted());
+            format!("the container has a quota of {} CPUs: give it whole CPUs (a cpuset) instead of a quota", topology.granted());
         Check::hint(NAME, found, advice)
     } else if ids.len() == 1 {
-        Check::hint(NAME, found, "with a second CPU, compression and HTTP would not take turns with requests")
+        Check::hint(NAME, found, "with a second CPU, compression and HTTP would not compete with requests")
     } else {
         Check::ok(NAME, found)
     }

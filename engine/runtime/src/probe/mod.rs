@@ -3,7 +3,7 @@
 //! Each check reads a value and evaluates it with a pure function, so tests can cover other machines. /proc and /sys are read through [`Root`], which tests point at fake trees.
 //!
 //! The only side effect is a 256 KiB file in the data directory that is written, synced and removed. Checks do not panic: a read error is reported as a finding.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "it looks at the machine, and no core runs it")]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "inspects the real machine and does not run on a core")]
 
 mod clock;
 mod disk;

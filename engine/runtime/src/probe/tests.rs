@@ -128,7 +128,7 @@ fn clocks_are_judged() {
     assert_eq!(watched(None, today).status, Status::Warn);
     assert!(watched(Some(ms(50)), 12).found.contains("years behind"));
     let kept = |synchronised| clock::kept(&Ok(ClockState { synchronised, error_us_max: 1_500 }));
-    assert_eq!(kept(true), Check::ok("time synchronisation", "kept in step, at most 1.5 ms off"));
+    assert_eq!(kept(true), Check::ok("time synchronisation", "synchronised, at most 1.5 ms off"));
     assert_eq!(kept(false).status, Status::Warn);
     assert_eq!(clock::kept(&Err(io::Error::from_raw_os_error(libc::EPERM))).status, Status::Ok);
 }
@@ -161,7 +161,7 @@ fn cpus_and_numa_nodes_are_reported() {
     assert_eq!(machine::cpus(&two), Check::ok("CPUs", "4 may be used (0-3), 2 physical cores; --cores all runs 2 on 0,2"));
     assert_eq!(machine::numa(&two).found, "2 nodes, cores and their memory are spread over them (node 0: CPUs 0-1; node 1: CPUs 2-3)");
     let quota = machine::cpus(&within(&two, &[0, 1, 2, 3], 1));
-    assert!(advice(&quota).contains("the time of 1 CPUs") && quota.found.ends_with("runs 1 on 0"), "{quota:?}");
+    assert!(advice(&quota).contains("a quota of 1 CPUs") && quota.found.ends_with("runs 1 on 0"), "{quota:?}");
     assert!(machine::cpus(&machine(&[(7, 0, 0)])).advice.is_some());
     assert_eq!(machine::numa(&machine(&[(7, 0, 0)])), Check::ok("NUMA", "one node"));
 }

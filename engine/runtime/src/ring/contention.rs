@@ -96,13 +96,13 @@ mod tests {
             }
             share.is_wanted()
         };
-        assert!(!windows(&mut share, 100, 6_000_000, 1_000_000), "what a disk's requests take is no matter");
-        assert!(!windows(&mut share, 1, 6_000_000, 2_500_000), "nor is one window");
+        assert!(!windows(&mut share, 100, 6_000_000, 1_000_000), "disk completion overhead is not contention");
+        assert!(!windows(&mut share, 1, 6_000_000, 2_500_000), "a single window is not contention");
         assert!(windows(&mut share, 20, 6_000_000, 2_000_000));
-        assert!(windows(&mut share, 20, 600_000, 200_000), "however little it works");
-        assert!(!windows(&mut share, 40, 6_000_000, 100_000), "it passes");
+        assert!(windows(&mut share, 20, 600_000, 200_000), "the ratio also applies at low load");
+        assert!(!windows(&mut share, 40, 6_000_000, 100_000), "the estimate decays");
         share.look(share.at + WINDOW, Times::default());
-        assert!(!share.is_wanted(), "numbers that go backwards are nothing done");
+        assert!(!share.is_wanted(), "decreasing counters count as no activity");
     }
 
     /// Two threads that never sleep, on one CPU: each waits for about half of the time.
@@ -126,7 +126,7 @@ mod tests {
             })
         });
         for thread in threads {
-            thread.join().expect("it says what it should");
+            thread.join().expect("the thread does not panic");
         }
     }
 }

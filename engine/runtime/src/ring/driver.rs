@@ -170,7 +170,7 @@ impl Driver {
         if !ring.params().is_feature_resource_tagging() {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "the kernel cannot watch sockets through io_uring: Linux 5.13 or newer is needed",
+                "the kernel does not support io_uring multishot poll: Linux 5.13 or newer is needed",
             ));
         }
         let flags = if ring.params().is_feature_no_iowait() { GETEVENTS | NO_IOWAIT } else { GETEVENTS };
@@ -227,7 +227,7 @@ impl Driver {
             }
             return Poll::Pending;
         };
-        let Slot::Op { held, .. } = self.slots.remove(key) else { unreachable!("looked at just now") };
+        let Slot::Op { held, .. } = self.slots.remove(key) else { unreachable!("matched above") };
         Poll::Ready((result, held))
     }
 
@@ -383,7 +383,7 @@ fn watching(fd: RawFd, key: usize) -> squeue::Entry {
 }
 
 /// An in-flight operation. Resolves to the kernel's result: a count or an errno.
-#[must_use = "an operation that nobody waits for may or may not happen"]
+#[must_use = "an operation that is not awaited may or may not be executed"]
 pub(super) struct Op {
     driver: Rc<RefCell<Driver>>,
     key: Option<usize>,

@@ -77,7 +77,7 @@ fn passes(error: &io::Error) -> bool {
 
 impl RingFile {
     fn file(&self) -> &Rc<std::fs::File> {
-        self.file.as_ref().expect("only `close` and `drop` take it, and nobody has the file after them")
+        self.file.as_ref().expect("the file is only taken by `close` and `drop`")
     }
 
     fn handle(&self) -> (RawFd, Rc<dyn Any>) {

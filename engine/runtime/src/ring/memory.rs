@@ -1,7 +1,7 @@
 //! Aligned buffers for direct I/O.
 //!
 //! Freed buffers are cached per thread, so the allocator does not constantly split and merge blocks of these sizes. Size classes are powers of two from one block to [`KEPT_BYTES_MAX`]; larger buffers are not cached.
-#![expect(unsafe_code, reason = "the kernel wants addresses, aligned as no Vec is")]
+#![expect(unsafe_code, reason = "direct I/O needs an alignment that Vec cannot provide")]
 
 use crate::{IoBuf, limits::BLOCK_BYTES};
 use std::{
@@ -177,7 +177,7 @@ mod tests {
         }
         assert_eq!(sizes, [4096, 4096, 4096, 8192, 131_072, KEPT_BYTES_MAX, KEPT_BYTES_MAX + 4096]);
         let first = Memory::new(5000).at;
-        assert_eq!(Memory::new(8000).at, first, "what was freed is what is given next");
+        assert_eq!(Memory::new(8000).at, first, "a freed buffer is reused");
     }
 
     #[test]

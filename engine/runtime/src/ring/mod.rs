@@ -15,7 +15,7 @@
 //! - [`raw`]: receiving into spare capacity
 //!
 //! A task that panics halts the node. A core that ends leaks what its tasks hold.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the door: here the world is touched")]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the runtime implements real I/O and clocks")]
 
 mod contention;
 mod driver;
@@ -87,7 +87,7 @@ impl Backend for RingRt {
         let rt = Self { shared: Rc::new(Shared { core: plan.core, pool: pool.clone(), random, local }) };
         executor
             .run(main(rt.clone()), move || pool.is_computing())
-            .unwrap_or_else(|e| rt.halt(&format!("the ring of core {} is broken: {e}", plan.core)))
+            .unwrap_or_else(|e| rt.halt(&format!("io_uring failed on core {}: {e}", plan.core)))
     }
 
     fn busy(&self) -> Nanos {

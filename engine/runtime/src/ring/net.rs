@@ -77,7 +77,7 @@ pub struct RingConn {
 }
 
 fn address(of: io::Result<SockAddr>) -> io::Result<SocketAddr> {
-    of?.as_socket().ok_or_else(|| io::Error::other("an address that is not of the internet"))
+    of?.as_socket().ok_or_else(|| io::Error::other("not an IP socket address"))
 }
 
 impl RingConn {

@@ -75,8 +75,8 @@ mod tests {
         };
         assert_eq!(looks(&mut patience, For::Disk, true), 1_000);
         assert!(looks(&mut patience, For::Anything, false) < 25);
-        assert_eq!(looks(&mut patience, For::Disk, true), 1_000, "one does not unlearn the other");
-        assert!(looks(&mut patience, For::Anything, true) > 900, "and learns again");
+        assert_eq!(looks(&mut patience, For::Disk, true), 1_000, "backoffs are independent");
+        assert!(looks(&mut patience, For::Anything, true) > 900, "success resets the backoff");
         assert!(Patience::new(Duration::ZERO).look(For::Disk).is_none());
     }
 }

@@ -1,5 +1,5 @@
 //! Safe wrapper for receiving into uninitialised memory.
-#![expect(unsafe_code, reason = "spare capacity that the kernel has filled has no safe face in our dependencies")]
+#![expect(unsafe_code, reason = "spare capacity that the kernel has filled has no safe API in our dependencies")]
 
 use bytes::{BufMut, BytesMut};
 use std::{io, mem::MaybeUninit};

@@ -7,7 +7,7 @@ fn background_gets_its_part_of_a_busy_core() {
 
 #[test]
 fn priority_task_runs_first_and_yields_to_others() {
-    crate::backend_tests::who_comes_first_goes_before_those_who_wait_and_yields_to_them::<super::RingRt>();
+    crate::backend_tests::priority_task_runs_first_and_yields_to_others::<super::RingRt>();
 }
 
 /// A panic in the executor's own loop drops the ring while the kernel may still write into the memory of a read.
@@ -26,7 +26,7 @@ fn dropped_ring_leaks_the_memory_of_reads_under_way() {
         let executor = Executor::new(Duration::ZERO).expect("a ring");
         let local = Rc::clone(executor.local());
         let read = local.read((file.as_raw_fd(), Rc::clone(&file) as Rc<dyn Any>), 0, Memory::new(LEN), 0, LEN);
-        local.driver.borrow_mut().enter(false, &mut Vec::new()).expect("the read is handed over");
+        local.driver.borrow_mut().enter(false, &mut Vec::new()).expect("the read is submitted");
         drop(read);
         drop((local, executor));
         // The allocator gives freed memory of this size to the next caller that asks for it.

@@ -124,7 +124,7 @@ pub enum Stopped {
         halted: Option<String>,
     },
     /// Tasks wake each other for ever.
-    #[error("seed {seed}: millions of polls without an end; running: {}", Names(tasks))]
+    #[error("seed {seed}: livelock, poll limit exceeded; running: {}", Names(tasks))]
     Livelock {
         /// The seed of the run.
         seed: u64,

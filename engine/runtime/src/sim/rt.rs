@@ -48,7 +48,7 @@ impl SimRt {
 
 impl std::fmt::Debug for SimRt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "SimRt(n{}/c{}, life {})", self.node, self.core, self.life)
+        write!(f, "SimRt(n{}/c{}, incarnation {})", self.node, self.core, self.life)
     }
 }
 
@@ -101,7 +101,7 @@ impl Rt for SimRt {
         yield_once(self.world.dice.borrow_mut().below(4) == 0)
     }
 
-    fn spawn(&self, name: &'static str, _share: Share, task: impl Future<Output = ()> + 'static) {
+    fn spawn(&self, name: &'static str, _class: Share, task: impl Future<Output = ()> + 'static) {
         self.world.spawn((self.node, self.core, self.life), name, Box::pin(task));
     }
 
@@ -153,7 +153,7 @@ impl Rt for SimRt {
 
     async fn links(&self, path: &Path) -> Result<u64> {
         let at = path.to_owned();
-        self.name_op("look at", path, move |disk, _| disk.links(&at)).await
+        self.name_op("stat", path, move |disk, _| disk.links(&at)).await
     }
 
     async fn create_dir_all(&self, dir: &Path) -> Result<()> {
@@ -178,7 +178,7 @@ impl Rt for SimRt {
     }
 
     async fn space(&self, dir: &Path) -> Result<Space> {
-        self.name_op("ask for space", dir, |disk, _| Ok(Space { free: disk.free(), total: disk.total() })).await
+        self.name_op("get free space of", dir, |disk, _| Ok(Space { free: disk.free(), total: disk.total() })).await
     }
 
     async fn dial(&self, to: SocketAddr) -> Result<SimConn> {

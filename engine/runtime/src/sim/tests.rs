@@ -148,7 +148,7 @@ fn deadlock_names_the_tasks() {
         let _ = timeout(&rt, Duration::from_millis(1), timeout(&rt, HOUR, std::future::pending::<()>())).await;
         std::future::pending::<()>().await;
     });
-    let stopped = sim.run_until(|| false, 10 * HOUR).expect_err("nobody is ever done");
+    let stopped = sim.run_until(|| false, 10 * HOUR).expect_err("the condition never holds");
     assert!(sim.elapsed() < SECOND, "the hour was cancelled: {:?}", sim.elapsed());
     assert_eq!(stopped.to_string(), "seed 1: deadlock; waiting: n1/c1/main, n1/c1/waits");
 }
@@ -269,7 +269,7 @@ fn destructors_may_use_the_runtime() {
                 sim.node(N1).start(C0, |rt| async move {
                     let listener = rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("free");
                     let conn = rt.dial(listener.local()).await.expect("someone listens");
-                    let file = rt.open(Path::new("/f"), Open::Create).await.expect("room");
+                    let file = rt.open(Path::new("/f"), Open::Create).await.expect("enough space");
                     let _nuisance = Nuisance { rt: rt.clone(), dropped, held: Some((file, conn)) };
                     rt.sleep(HOUR).await;
                 });
@@ -287,7 +287,7 @@ fn handles_of_a_previous_incarnation_are_inert() {
     let node = sim.node(N1);
     let old = node.rt(C0);
     let file = sim.block_on(N1, |rt| async move { rt.open(Path::new("/f"), Open::Create).await });
-    let file = file.expect("done").expect("there is room");
+    let file = file.expect("done").expect("enough space");
     sim.crash(N1);
     sim.restart(N1);
     let ran = Rc::new(Cell::new(false));
@@ -295,7 +295,7 @@ fn handles_of_a_previous_incarnation_are_inert() {
     old.spawn("ghost", Share::Serve, async move { flag.set(true) });
     node.start(C0, |_| async move {
         let _ = file.write_at(0, filled(&file, 1, 1)).await;
-        unreachable!("a file of a dead process answers nobody");
+        unreachable!("I/O of a dead process never completes");
     });
     sim.run_for(HOUR).expect("nothing panics");
     assert!(!ran.get());

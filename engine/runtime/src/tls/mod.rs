@@ -177,7 +177,7 @@ impl Sides {
         if let (Some(nodes), Some(clients), Some(path)) = (&node_roots, &client_roots, &files.client_ca)
             && clients.roots.iter().any(|root| nodes.roots.contains(root))
         {
-            let why = "an authority of the nodes is in it: each client would be a node".into();
+            let why = "the client CA file contains a node CA, so every client would be trusted as a node".into();
             return Err(TlsError::File { path: path.clone(), why });
         }
         let nodes = node_roots.clone().map(|roots| verifier(roots, &files.node_ca)).transpose()?;
@@ -214,7 +214,7 @@ impl Text {
 
     fn unreadable(&self, error: rustls::pki_types::pem::Error) -> TlsError {
         match error {
-            rustls::pki_types::pem::Error::NoItemsFound => self.bad("there is no private key in it"),
+            rustls::pki_types::pem::Error::NoItemsFound => self.bad("no private key found"),
             other => self.bad(other),
         }
     }
@@ -222,7 +222,7 @@ impl Text {
     /// Parses the file's certificates. Fails if there are none.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let some = CertificateDer::pem_slice_iter(&self.pem).collect::<Result<Vec<_>, _>>().map_err(|e| self.unreadable(e))?;
-        if some.is_empty() { Err(self.bad("there is no certificate in it")) } else { Ok(some) }
+        if some.is_empty() { Err(self.bad("no certificate found")) } else { Ok(some) }
     }
 
     /// Parses the file's certificates as trust anchors.

@@ -42,7 +42,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
             let mut out = named.map_or_else(|| attribute.attr_type().to_id_string(), |(_, name)| (*name).to_owned());
             out.push_str("=#");
             for byte in header(value.data.len(), value.header.tag().0).iter().chain(value.data) {
-                write!(out, "{byte:02x}").expect("a text takes all");
+                write!(out, "{byte:02x}").expect("writing to a String cannot fail");
             }
             out
         }

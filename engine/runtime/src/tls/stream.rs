@@ -79,7 +79,7 @@ fn net_error(doing: &str) -> impl Fn(io::Error) -> IoError + '_ {
 }
 
 fn refused(error: rustls::Error) -> IoError {
-    IoError::Net { doing: "speak TLS".into(), source: io::Error::new(io::ErrorKind::InvalidData, error) }
+    IoError::Net { doing: "TLS error".into(), source: io::Error::new(io::ErrorKind::InvalidData, error) }
 }
 
 impl<C: Conn> Stream<C> {
@@ -112,7 +112,7 @@ async fn shake_hands<C: Conn>(
         if received.is_empty() {
             received.reserve(RECEIVE_BYTES.0 * 4);
             if read.recv(&mut received).await? == 0 {
-                return Err(net_error("speak TLS")(io::ErrorKind::UnexpectedEof.into()));
+                return Err(net_error("TLS handshake")(io::ErrorKind::UnexpectedEof.into()));
             }
         }
         if let Err(error) = hear(&mut session, &mut received) {

@@ -35,7 +35,7 @@ fn steps(batch: &[u8], rules: Rules, limits: DecompressLimits) -> (usize, Result
             Err(error) => return (n, Err(error)),
         }
     }
-    unreachable!("it ends")
+    unreachable!("validation terminates")
 }
 
 fn validate(batch: &[u8], rules: Rules) -> Result<Validated, BatchError> {

@@ -128,7 +128,7 @@ fn commit_is_valid_only_at_its_position_and_nonce() {
     let flush = FlushHeader { frames: 1, nonce: 5, flush_seq: 9, position: 8192, body_len: 100, stamp: 0, prev_crc: 0 };
     assert!(flush.belongs(&file, 8192));
     assert!(!flush.belongs(&file, 4096), "misdirected");
-    assert!(!flush.belongs(&FileHeader { nonce: 6, ..file }, 8192), "an earlier life of the file");
+    assert!(!flush.belongs(&FileHeader { nonce: 6, ..file }, 8192), "an earlier incarnation of the file");
     let long = FlushHeader { body_len: 60000, ..flush };
     assert!(!long.belongs(&file, 8192), "past the end of the file");
 }

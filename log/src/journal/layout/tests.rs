@@ -12,7 +12,7 @@ fn entries_leave_the_reserve_to_control_frames() {
     assert_eq!(nearly_full.fit(4096, Class::Entry), Fit::Here);
     assert_eq!(nearly_full.fit(2 * 4096, Class::Entry), Fit::No);
     assert_eq!(nearly_full.fit(3 * 4096, Class::Note), Fit::Here);
-    assert_eq!(nearly_full.fit(4 * 4096, Class::Note), Fit::No, "half of the reserve is for relief");
+    assert_eq!(nearly_full.fit(4 * 4096, Class::Note), Fit::No, "half of the reserve is for reclaiming space");
     assert_eq!(nearly_full.fit(5 * 4096, Class::Relief), Fit::Here);
     assert_eq!(layout(FILE, 0).fit(4096, Class::Relief), Fit::No);
 }

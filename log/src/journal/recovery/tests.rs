@@ -167,7 +167,7 @@ fn torn_commit_stays_discarded_after_rolling_to_the_next_file() {
     for entries in 1..4 {
         sim.crash(NodeId(1));
         sim.restart(NodeId(1));
-        let recovered = open_on(&sim, Some(1)).expect("what was cut stays cut");
+        let recovered = open_on(&sim, Some(1)).expect("the torn commit stays discarded");
         assert_eq!((recovered.torn, recovered.entries), (None, entries));
         assert!(recovered.end.is_some_and(|(file, _)| file.ends_with("00000002.jnl")));
     }
@@ -187,8 +187,8 @@ fn cut_short(behind: &[Vec<Frame>], prepared: bool) -> Sim {
 fn file_with_incomplete_checkpoint_is_discarded() {
     for prepared in [false, true] {
         let sim = cut_short(&[vec![]], prepared);
-        let recovered = open_on(&sim, Some(2 * BLOCK_BYTES)).expect("nothing was acked that is in it");
-        assert_eq!((recovered.files, recovered.torn), (1, None), "it would be no file to begin with once the first has gone");
+        let recovered = open_on(&sim, Some(2 * BLOCK_BYTES)).expect("the file holds no acknowledged data");
+        assert_eq!((recovered.files, recovered.torn), (1, None), "recovery could not start from the second file");
         for entries in 1..4 {
             sim.crash(NodeId(1));
             sim.restart(NodeId(1));

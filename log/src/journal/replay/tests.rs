@@ -75,12 +75,12 @@ fn inconsistent_frames_are_corruption() {
     script.entry(1, 0).expect("follows");
     assert!(script.entry(3, 1).is_err(), "a gap in indexes");
     assert!(script.entry(2, 2).is_err(), "a gap in offsets");
-    assert!(script.settled(2, 2).is_err(), "settled past the end");
+    assert!(script.settled(2, 2).is_err(), "flushed past the end");
     assert!(script.apply(FrameKind::GroupDrop, 9, 0, &[]).is_err(), "an unknown group");
     assert!(script.apply(FrameKind::Entry, 1, 2, b"no batch").is_err());
     let no_sequence = Producer { id: 7, epoch: 0, base_sequence: -1 };
-    assert!(script.entry_of(2, 1, Some(no_sequence)).is_err(), "no append would have taken it, and no checkpoint will");
-    assert!(script.entry_of(2, 1, Some(Producer { epoch: -1, base_sequence: 0, ..no_sequence })).is_err(), "an epoch that cannot be");
+    assert!(script.entry_of(2, 1, Some(no_sequence)).is_err(), "appends and checkpoints reject a missing sequence too");
+    assert!(script.entry_of(2, 1, Some(Producer { epoch: -1, base_sequence: 0, ..no_sequence })).is_err(), "an invalid epoch");
     script.entry(2, 1).expect("nothing of the above has taken effect");
 }
 

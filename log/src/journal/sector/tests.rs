@@ -62,7 +62,7 @@ fn overwrite_after_clearing_stamps_never_looks_corrupt() {
         let new = sector(newer, 8192, 6);
         for at in 0..=SECTOR_BYTES {
             let torn = [&disarmed[..at], &old[at..]].concat();
-            assert_eq!(seal.check(8192, &torn), State::Good, "disarmed up to byte {at}");
+            assert_eq!(seal.check(8192, &torn), State::Good, "cleared up to byte {at}");
             let torn = [&new[..at], &disarmed[at..]].concat();
             let expected = if at == 0 { State::Good } else { State::Unwritten };
             assert_eq!(seal.check(8192, &torn), expected, "written over up to byte {at}");
@@ -81,13 +81,13 @@ fn head_with_the_stamp_of_a_later_sector_is_corrupt() {
     let mut block: Vec<u8> = (0..8).flat_map(|i| sector(seal(i), 4096 + i * 512, 3)).collect();
     block[5] ^= 1;
     assert!(head_is_rotten(SEAL.nonce, 4096, &block));
-    assert!(!head_is_rotten(SEAL.nonce + 1, 4096, &block), "an earlier life");
+    assert!(!head_is_rotten(SEAL.nonce + 1, 4096, &block), "an earlier incarnation");
     assert!(!head_is_rotten(SEAL.nonce, 8192, &block), "another place");
     let middle: Vec<u8> = (0..8).flat_map(|i| sector(SEAL, 4096 + i * 512, 3)).collect();
-    assert!(!head_is_rotten(SEAL.nonce, 4096, &[&[0; 100], &middle[100..]].concat()), "the middle of an older flush");
+    assert!(!head_is_rotten(SEAL.nonce, 4096, &[&[0; 100], &middle[100..]].concat()), "the middle of an older commit");
     block[..SECTOR_BYTES].fill(0);
     assert!(!head_is_rotten(SEAL.nonce, 4096, &block), "the head was not written");
-    assert!(!head_is_rotten(SEAL.nonce, 4096, &[0; 4096]), "nothing was");
+    assert!(!head_is_rotten(SEAL.nonce, 4096, &[0; 4096]), "nothing was written");
     assert!(!head_is_rotten(SEAL.nonce, 4096, &[]));
 }
 

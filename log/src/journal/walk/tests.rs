@@ -33,7 +33,7 @@ fn commit_is_accepted_only_at_its_position() {
     let payloads: Vec<_> = Frames::new(&body).map(|f| f.expect("what we encoded").payload).collect();
     assert_eq!(payloads, [&b"one"[..], &b"two"[..]]);
     assert!(matches!(look(&bytes, &FILE, 4096, &chain), Look::Nothing(_)), "misdirected");
-    assert!(matches!(look(&bytes, &FileHeader { nonce: 98, ..FILE }, 8192, &chain), Look::Nothing(_)), "an earlier life");
+    assert!(matches!(look(&bytes, &FileHeader { nonce: 98, ..FILE }, 8192, &chain), Look::Nothing(_)), "an earlier incarnation");
     assert!(matches!(look(&bytes, &FILE, 8192, &Chain { next_seq: 4, ..chain }), Look::Later(_)));
     assert!(matches!(look(&bytes, &FILE, 8192, &Chain { next_seq: 6, ..chain }), Look::Stale(_)));
     assert!(matches!(look(&bytes, &FILE, 8192, &Chain { prev_crc: Some(78), ..chain }), Look::Unchained(_)));
@@ -63,7 +63,7 @@ fn bit_flip_is_corruption_or_harmless() {
             match verdict(&bytes, 4096, &chain) {
                 // Only the stamp at the end of a sector is not covered.
                 Ok(read) => assert!(read == body && bit / 8 % 512 >= 508, "bit {bit}"),
-                Err(what) => assert!(what.starts_with("Rotten"), "bit {bit}: {what}"),
+                Err(what) => assert!(what.starts_with("Corrupt"), "bit {bit}: {what}"),
             }
         }
     }
@@ -111,7 +111,7 @@ fn sync_marker_proves_earlier_commits() {
     let chain = Chain { next_seq: 8, prev_crc: Some(1) };
     assert!(matches!(find_proof(&rest, &FILE, 4096, &chain), Some(Proof::Later(header)) if header.flush_seq == 9));
     let later = Chain { next_seq: 9, prev_crc: Some(1) };
-    assert_eq!(find_proof(&rest, &FILE, 4096, &later), None, "a flush does not prove itself");
+    assert_eq!(find_proof(&rest, &FILE, 4096, &later), None, "a commit does not prove itself");
 }
 
 #[test]

@@ -105,8 +105,8 @@ fn inconsistent_lists_are_rejected() {
     assert!(!refused(&sound, 8192));
     assert!(refused(&[], 8192), "no blocks");
     assert!(refused(&blocks(8200, &[100]), 8192), "no chunk begins there");
-    assert!(refused(&blocks(0, &[100]), 8192), "in the head");
+    assert!(refused(&blocks(0, &[100]), 8192), "inside the header");
     assert!(refused(&blocks(8192, &[100, 101]), 8192), "past the list");
-    assert!(refused(&blocks(u64::MAX - 4095, &[u32::MAX]), 8192), "past the end of numbers");
+    assert!(refused(&blocks(u64::MAX - 4095, &[u32::MAX]), 8192), "position overflow");
     assert!(refused(&[sound[1], sound[0]], 8192), "out of order");
 }

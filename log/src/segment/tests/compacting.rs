@@ -194,7 +194,7 @@ fn transactional_and_unparsable_records_supersede_nothing() {
         *broken.last_mut().expect("bytes") = 2;
         let crc = crc32c_of(&broken[21..]);
         broken[17..21].copy_from_slice(&crc.to_be_bytes());
-        check(&broken).expect("sound as far as anybody checks on arrival");
+        check(&broken).expect("the header and checksum are valid");
         let broken = Entry { index: Index(5), ..entry(3, broken) };
         let runs = vec![
             vec![one(0, &pair(1, Some("a")), false), one(1, &pair(2, Some("b")), false)],
@@ -253,7 +253,7 @@ fn record_dated_in_the_future_delays_compaction_by_the_lag_at_most() {
     assert_eq!(compact::pick(&sealed, Offset(20), &lagging, ARRIVED_MS + 99), 0..0);
     assert_eq!(compact::pick(&sealed, Offset(20), &lagging, ARRIVED_MS + 100), 0..2);
     assert_eq!(compact::pick(&sealed[1..], Offset(20), &lagging, ARRIVED_MS + 99), 0..1);
-    assert_eq!(compact::pick(&sealed, Offset(10), &config(), 1_000), 0..1, "what the journal has not noted is left alone");
+    assert_eq!(compact::pick(&sealed, Offset(10), &config(), 1_000), 0..1, "segments not yet recorded in the journal are skipped");
 }
 
 /// When the records of [`compacting_facts`] arrived, in milliseconds since 1970.
@@ -301,7 +301,7 @@ fn appends_and_trims_run_concurrently_with_compaction() {
                 let names = rt.list(group.dir()).await.expect("list");
                 let mut expected: Vec<_> = sealed.iter().map(|s| s.name.to_string()).collect();
                 expected.push(SegmentName { base_offset: Offset(180), generation: 0 }.to_string());
-                assert_eq!(names, expected, "nothing is left behind by a compaction that gave up");
+                assert_eq!(names, expected, "an abandoned compaction leaves no files");
                 let got: Vec<u64> = left(&group).await.into_iter().filter(|o| *o >= start).collect();
                 for n in start..200 {
                     // The newest five of what was sealed when it ran, and all that came later.
@@ -313,7 +313,7 @@ fn appends_and_trims_run_concurrently_with_compaction() {
         compacted += u32::from(done.segments > 0);
         given_up += u32::from(done.overtaken && trimmed > 0);
     }
-    assert!(compacted > 20 && given_up > 20, "{compacted} compactions did something, {given_up} were overtaken");
+    assert!(compacted > 20 && given_up > 20, "{compacted} compactions did something, {given_up} were interrupted");
 }
 
 proptest! {

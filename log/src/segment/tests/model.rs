@@ -159,7 +159,7 @@ impl World {
         let next = out.next.0;
         let expected: Vec<&Record> = self.log.iter().filter(|r| r.offset >= from && r.offset < next).collect();
         assert_eq!(self.of(&out.batches, from).iter().collect::<Vec<_>>(), expected);
-        assert!(next > from || from == self.end, "a read must lead on: {from} of {}", self.end);
+        assert!(next > from || from == self.end, "a read must make progress: {from} of {}", self.end);
         let bytes: usize = out.batches.iter().map(Bytes::len).sum();
         assert!(bytes <= bytes_max as usize || out.batches.len() == 1);
     }

@@ -149,7 +149,7 @@ fn every_byte_is_guarded() {
                 }
                 Err(LogError::Corrupt { file, position: at, len, .. }) => {
                     assert_eq!(file, path);
-                    assert!(at <= position && position < at + len.max(1), "byte {position} is told as {at}+{len}");
+                    assert!(at <= position && position < at + len.max(1), "byte {position} is reported as {at}+{len}");
                     told += 1;
                 }
                 Err(other) => panic!("{other}"),

@@ -5,8 +5,8 @@ const S: Nanos = LOOKED_AT;
 #[test]
 fn a_follower_gains_if_less_is_written_than_it_is_sent() {
     let mut progress = Progress::default();
-    assert!(progress.gains(0, (Index(1), 100), 100, 5_000), "who knows");
-    assert!(progress.gains(S / 2, (Index(101), 100), 100, 9_000), "one piece says little");
+    assert!(progress.gains(0, (Index(1), 100), 100, 5_000), "a new follower is assumed to gain");
+    assert!(progress.gains(S / 2, (Index(101), 100), 100, 9_000), "the window is not complete yet");
     assert!(progress.gains(2 * S, (Index(201), 100), 100, 5_149), "149 of the 200 that it was sent");
     assert!(!progress.gains(4 * S, (Index(301), 100), 100, 5_224), "75 of 100");
 }
@@ -16,9 +16,9 @@ fn follower_stays_unthrottled_until_writes_fall_below_throttled_rate() {
     let mut progress = Progress::default();
     assert!(progress.gains(0, (Index(1), 100), 100, 5_000));
     assert!(!progress.gains(S, (Index(101), 1_000), 1_000, 5_100));
-    assert!(!progress.gains(S + 1, (Index(1_101), 1_000), 1_000, 5_100), "for a second at the least");
-    assert!(!progress.gains(2 * S + 1, (Index(2_101), 1_000), 1_000, 5_200), "it gains, since it is not held back");
-    assert!(!progress.gains(4 * S + 1, (Index(3_101), 1_000), 1_000, 5_350), "75 in a second, of the 100 that it had");
+    assert!(!progress.gains(S + 1, (Index(1_101), 1_000), 1_000, 5_100), "unthrottled for at least a second");
+    assert!(!progress.gains(2 * S + 1, (Index(2_101), 1_000), 1_000, 5_200), "it only gains because it is unthrottled");
+    assert!(!progress.gains(4 * S + 1, (Index(3_101), 1_000), 1_000, 5_350), "75 per second written, throttled rate 100");
     assert!(progress.gains(6 * S + 1, (Index(4_101), 100), 100, 5_498));
 }
 

@@ -36,9 +36,9 @@ fn newest_common_version_is_negotiated() {
     assert_eq!(agreed(versions(3, 4), versions(4, 6)), Ok(4));
     assert_eq!(agreed(versions(2, 9), versions(4, 6)), Ok(6));
     let error = agreed(versions(1, 2), versions(3, 4)).expect_err("nothing in common").to_string();
-    assert!(error.contains("it speaks versions 3 to 4, this node versions 1 to 2: upgrade this node first"), "{error}");
+    assert!(error.contains("the peer supports protocol versions 3 to 4, this node versions 1 to 2: upgrade this node first"), "{error}");
     let error = agreed(versions(5, 5), versions(3, 4)).expect_err("nothing in common").to_string();
-    assert!(error.contains("it speaks versions 3 to 4, this node version 5: upgrade it first"), "{error}");
+    assert!(error.contains("the peer supports protocol versions 3 to 4, this node version 5: upgrade the peer first"), "{error}");
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn file() -> PathBuf {
 }
 
 fn established(sim: &Sim, cores: usize) -> Result<Identity, StartFailed> {
-    sim.block_on(NODE, move |rt| async move { establish(&rt, &config(), cores, &mut None).await }).expect("it runs to its end")
+    sim.block_on(NODE, move |rt| async move { establish(&rt, &config(), cores, &mut None).await }).expect("the simulation completes")
 }
 
 fn power_cut(sim: &Sim) {
@@ -31,7 +31,7 @@ fn put(sim: &Sim, bytes: Vec<u8>) {
         file.write_at(0, buf).await?;
         file.sync().await
     });
-    done.expect("it runs to its end").expect("written");
+    done.expect("the simulation completes").expect("written");
 }
 
 /// Recomputes the checksum.
@@ -94,7 +94,7 @@ fn log_dirs_are_added_but_never_removed() {
     let grown = established(&sim, 5).expect("on more cores");
     // The data directory's own entry is normally synced with the first log directory.
     let synced = sim.block_on(NODE, |rt| async move { rt.sync_dir(Path::new("/")).await });
-    synced.expect("it runs to its end").expect("synced");
+    synced.expect("the simulation completes").expect("synced");
     assert_eq!(grown, Identity { homes: 5, ..first });
     power_cut(&sim);
     assert_eq!(established(&sim, 1).expect("on fewer cores"), grown);
@@ -103,12 +103,12 @@ fn log_dirs_are_added_but_never_removed() {
 #[test]
 fn records_without_an_identity_are_refused() {
     let sim = Sim::new(1);
-    sim.block_on(NODE, |rt| async move { core(rt).await.map(drop) }).expect("it runs to its end").expect("a first start");
+    sim.block_on(NODE, |rt| async move { core(rt).await.map(drop) }).expect("the simulation completes").expect("a first start");
     sim.node(NODE).disk().lose_name(&file()).expect("there");
-    let failed = established(&sim, 1).expect_err("whose are the records?");
-    assert_eq!(failed.to_string(), "cannot use /data: it holds records, and the file node that says whose they are is missing");
+    let failed = established(&sim, 1).expect_err("the identity file is missing");
+    assert_eq!(failed.to_string(), "cannot use /data: it holds records, but the identity file node is missing");
     assert_eq!(failed.advice, "restore the file, or choose another directory with --data");
-    assert!(sim.node(NODE).disk().read(&file(), 0, 1).is_err(), "none is made up");
+    assert!(sim.node(NODE).disk().read(&file(), 0, 1).is_err(), "no identity is created");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn the_records_of_another_node_are_refused() {
         [("cluster", Identity { cluster_id: 77, node_id: 1, homes: 1 }), ("node", Identity { cluster_id: 0, node_id: 2, homes: 1 })]
     {
         let sim = Sim::new(1);
-        let start = || sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| core.identity) }).expect("it runs to its end");
+        let start = || sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| core.identity) }).expect("the simulation completes");
         let ours = start().expect("a first start");
         power_cut(&sim);
         let cluster_id = if foreign.cluster_id == 0 { ours.cluster_id } else { foreign.cluster_id };
@@ -144,8 +144,8 @@ fn corrupt_identity_is_reported_and_not_modified() {
         assert_eq!(doing, "cannot read /data/node");
         why
     };
-    assert_eq!(why(vec![0; BLOCK_BYTES]), "it does not begin as the file of a node does");
-    assert_eq!(why(b"{}".to_vec()), "it does not begin as the file of a node does");
+    assert_eq!(why(vec![0; BLOCK_BYTES]), "bad magic number: not a node identity file");
+    assert_eq!(why(b"{}".to_vec()), "bad magic number: not a node identity file");
     let mut flipped = good.clone();
     flipped[20] ^= 1;
     assert_eq!(why(flipped), "its checksum is wrong");
@@ -153,8 +153,8 @@ fn corrupt_identity_is_reported_and_not_modified() {
     later[8] = 2;
     assert_eq!(why(sealed(later)), "it has version 2, this is version 1");
     let homes = |homes: u16| encode(Identity { homes, ..IDENTITY });
-    assert_eq!(why(homes(0)), "it tells of 0 homes");
-    assert_eq!(why(homes(HOMES_MAX + 1)), "it tells of 1025 homes");
+    assert_eq!(why(homes(0)), "invalid number of log directories: 0");
+    assert_eq!(why(homes(HOMES_MAX + 1)), "invalid number of log directories: 1025");
     assert_ne!(why(Vec::new()), "", "an empty file");
 }
 
@@ -163,9 +163,9 @@ fn leftover_temp_file_is_ignored() {
     let sim = Sim::new(1);
     let ours = established(&sim, 1).expect("a first start");
     let half = sim.block_on(NODE, |rt| async move { rt.open(&config().data.join(block::name_new(NAME)), Open::Create).await.map(drop) });
-    half.expect("it runs to its end").expect("made");
+    half.expect("the simulation completes").expect("made");
     assert_eq!(established(&sim, 1).expect("a second start"), ours);
-    assert_eq!(established(&sim, 2).expect("which writes it anew").cluster_id, ours.cluster_id);
+    assert_eq!(established(&sim, 2).expect("the file is rewritten").cluster_id, ours.cluster_id);
 }
 
 proptest! {

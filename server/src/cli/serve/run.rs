@@ -60,14 +60,14 @@ impl Settings {
         if disk.status != Status::Ok {
             tracing::warn!("the data directory is not on a suitable file system: {}; {}", disk.found, disk.advice.unwrap_or_default());
         }
-        let failed = |e| Fail::io("hear signals", &e);
+        let failed = |e| Fail::io("install signal handlers", &e);
         let (mut term, mut int) = (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
         let stop = async move {
             tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
             tracing::info!("stopping: a second signal ends the process at once");
             tokio::spawn(async move {
                 tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
-                tracing::warn!("ended by a second signal; what was acknowledged is safe");
+                tracing::warn!("terminated by a second signal; acknowledged writes are safe");
                 log.flush(FLUSH_LOG_WITHIN);
                 std::process::exit(130);
             });
@@ -93,13 +93,13 @@ impl Settings {
     /// Starts the log, whose lines go through a queue: see [`crate::log_queue`].
     fn start_log(&self) -> Result<Flusher> {
         let advice = "give error, warn, info, debug, trace, off, or a filter such as `millpond=debug`";
-        let filter = EnvFilter::try_new(&self.log).map_err(|e| Fail::usage(format!("`{}` is no filter: {e}", self.log), advice))?;
+        let filter = EnvFilter::try_new(&self.log).map_err(|e| Fail::usage(format!("invalid log filter `{}`: {e}", self.log), advice))?;
         // A bare word that is not a level would be parsed as a module name and disable all other logging.
         let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
         if let Some(word) =
             self.log.split(',').map(str::trim).find(|word| !word.is_empty() && !word.contains(['=', ':', '[']) && !is_level(word))
         {
-            return Err(Fail::usage(format!("`{word}` is no log level"), advice));
+            return Err(Fail::usage(format!("`{word}` is not a log level"), advice));
         }
         let (queue, flusher) = LogQueue::start(std::io::stderr()).map_err(|e| Fail::io("start the thread that writes the log", &e))?;
         let text = fmt::layer().with_writer(queue).with_target(false).with_ansi(std::io::stderr().is_terminal());
@@ -118,7 +118,7 @@ impl Settings {
             (Some(host), ip) if ip.is_unspecified() => find(&format!("{host}:0"), "--advertise").await?[0].ip(),
             (None, ip) if ip.is_unspecified() && !join.is_empty() => {
                 return Err(Fail::usage(
-                    format!("{ip} is no address where other nodes find this one"),
+                    format!("other nodes cannot reach this node at {ip}"),
                     "give --advertise HOST as well, the host's own name or address",
                 ));
             }
@@ -126,7 +126,7 @@ impl Settings {
         };
         let tls = self.tls.as_ref().map(Tls::read).transpose();
         let tls = tls.map_err(|e| {
-            Fail::usage(format!("cannot speak TLS: {e}"), "check the files of --tls-cert, --tls-key, --tls-node-ca and --tls-client-ca")
+            Fail::usage(format!("cannot load the TLS configuration: {e}"), "check the files of --tls-cert, --tls-key, --tls-node-ca and --tls-client-ca")
         })?;
         let machine = machine_memory();
         let memory = self.memory.unwrap_or(machine / 4);
@@ -134,7 +134,7 @@ impl Settings {
             let (min, max) = (Size(MEMORY_MIN_BYTES), Size(machine));
             return Err(Fail::usage(
                 format!("--memory {} is out of range", Size(memory)),
-                format!("give {min} to {max}, which is all that the machine has"),
+                format!("give {min} to {max}, the machine's total memory"),
             ));
         }
         let node = NodeConfig {
@@ -201,17 +201,17 @@ async fn renew(tls: Tls, mut asked: Signal) {
     loop {
         tokio::select! { _ = asked.recv() => {}, () = tokio::time::sleep(CERTIFICATES_EVERY) => {} }
         match tls.read_again() {
-            Ok(true) => tracing::info!("the files of TLS are new: connections from now on go by them"),
+            Ok(true) => tracing::info!("TLS files reloaded; new connections use them"),
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "the files of TLS are not as they should be: what was read before stays in use"),
+            Err(error) => tracing::warn!(%error, "reloading the TLS files failed; keeping the previous configuration"),
         }
     }
 }
 
 /// Resolves `host:port` to at least one address.
 async fn find(server: &str, option: &str) -> Result<Vec<SocketAddr>> {
-    let advice = || format!("give {option} a host that can be found, and with --join its port, such as node1.example.org:7400");
-    let found = tokio::net::lookup_host(server).await.map_err(|e| Fail::new(format!("`{server}` cannot be found: {e}"), advice()))?;
+    let advice = || format!("give {option} a resolvable host, and with --join its port, such as node1.example.org:7400");
+    let found = tokio::net::lookup_host(server).await.map_err(|e| Fail::new(format!("cannot resolve `{server}`: {e}"), advice()))?;
     let found: Vec<SocketAddr> = found.collect();
     if found.is_empty() { Err(Fail::usage(format!("`{server}` has no address"), advice())) } else { Ok(found) }
 }

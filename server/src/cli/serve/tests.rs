@@ -77,7 +77,7 @@ fn public_address_requires_insecure_flag() {
     for args in [["--listen", "0.0.0.0:7400"], ["--http", "[::]:80"]] {
         let fail = line(&args).settings().expect_err("open to all");
         assert!(fail.message.contains("other machines") && fail.advice.contains("--insecure"));
-        line(&[&args[..], &["--insecure"]].concat()).settings().expect("told so");
+        line(&[&args[..], &["--insecure"]].concat()).settings().expect("allowed by --insecure");
     }
     line(&["--listen", "[::1]:7400", "--http", "off"]).settings().expect("loopback too");
 }

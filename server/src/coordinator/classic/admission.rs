@@ -87,7 +87,7 @@ impl Group {
 
     /// Replaces a static member with a new process that has the same instance id (KIP-345).
     fn come_back(&mut self, now_ms: u64, old: &str, id: String, join: &Join) -> Admitted {
-        let mut member = self.members.remove(old).expect("names are those of members");
+        let mut member = self.members.remove(old).expect("instance ids map to existing members");
         let instance = join.instance.clone().unwrap_or_default();
         member.refuse(&Refused::Fenced { instance: instance.clone() });
         member.update(join);

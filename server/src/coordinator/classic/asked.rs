@@ -150,10 +150,10 @@ pub struct DescribedMember {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The group id is empty or too long.
-    #[error("a group's name has 1 to {} bytes", super::super::NAME_BYTES_MAX)]
+    #[error("the group id must be 1 to {} bytes long", super::super::NAME_BYTES_MAX)]
     GroupName,
     /// The member is unknown: its session expired, it left, or it never joined.
-    #[error("the group does not know member {member}: join again, as a new member")]
+    #[error("unknown member {member}: rejoin as a new member")]
     UnknownMember {
         /// Its id.
         member: String,
@@ -165,7 +165,7 @@ pub enum Refused {
         group: String,
     },
     /// The request's generation is not the current one.
-    #[error("the group is in generation {is}, and {said} was said: join again")]
+    #[error("illegal generation {said}, the group is in generation {is}: rejoin the group")]
     Generation {
         /// The current generation.
         is: i32,
@@ -173,16 +173,16 @@ pub enum Refused {
         said: i32,
     },
     /// A rebalance is in progress.
-    #[error("a new generation of the group is being made: join it")]
+    #[error("rebalance in progress: rejoin the group")]
     Rebalance,
     /// Another member has taken over the group instance id.
-    #[error("another member has come under the name {instance}")]
+    #[error("fenced by another member with instance id {instance}")]
     Fenced {
         /// The group instance id.
         instance: String,
     },
     /// The member's protocol type or protocols are incompatible with the group.
-    #[error("the group is of kind {is:?}, or its members have no way of sharing out in common with this one")]
+    #[error("inconsistent group protocol: the member needs protocol type {is:?} and a protocol that all other members support")]
     Inconsistent {
         /// The group's protocol type.
         is: String,
@@ -194,7 +194,7 @@ pub enum Refused {
         member: String,
     },
     /// The session timeout is out of range.
-    #[error("a session lasts from {} to {} ms, and {is} was asked for", super::super::SESSION_MS_MIN, super::super::SESSION_MS_MAX)]
+    #[error("the session timeout must be from {} to {} ms, got {is}", super::super::SESSION_MS_MIN, super::super::SESSION_MS_MAX)]
     SessionTimeout {
         /// The requested timeout, in ms.
         is: u32,
@@ -208,7 +208,7 @@ pub enum Refused {
         max: usize,
     },
     /// A KIP-848 heartbeat carries the wrong member epoch.
-    #[error("the member is in epoch {is}, and {said} was said: give up all partitions and join again")]
+    #[error("fenced member epoch {said}, the current epoch is {is}: revoke all partitions and rejoin")]
     FencedEpoch {
         /// The current member epoch.
         is: i32,
@@ -216,7 +216,7 @@ pub enum Refused {
         said: i32,
     },
     /// A KIP-848 member commits or fetches offsets with a past or future epoch.
-    #[error("the member is in epoch {is}, and {said} was said: try again after the next heartbeat")]
+    #[error("stale member epoch {said}, the current epoch is {is}: retry after the next heartbeat")]
     StaleEpoch {
         /// The current member epoch.
         is: i32,
@@ -224,19 +224,19 @@ pub enum Refused {
         said: i32,
     },
     /// The group instance id belongs to an active member.
-    #[error("the member of the name {instance} has not left")]
+    #[error("instance id {instance} is still in use by another member")]
     Unreleased {
         /// The group instance id.
         instance: String,
     },
     /// The server-side assignor is not supported.
-    #[error("partitions are shared out as uniform or range, and {said} was asked for")]
+    #[error("unsupported assignor {said}: expected uniform or range")]
     Assignor {
         /// The requested assignor.
         said: String,
     },
     /// The subscription's regular expression is invalid.
-    #[error("the pattern of topics cannot be read: {why}")]
+    #[error("invalid topic regular expression: {why}")]
     Pattern {
         /// The parser's error message.
         why: String,
@@ -248,7 +248,7 @@ pub enum Refused {
         what: &'static str,
     },
     /// A limit of the group or the coordinator has been reached.
-    #[error("there are {max} {what}, and no more are kept")]
+    #[error("the limit of {max} {what} has been reached")]
     Full {
         /// The kind of object that is limited.
         what: &'static str,

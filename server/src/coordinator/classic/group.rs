@@ -1,11 +1,11 @@
 //! State machine of one classic group: its generation, members and rebalance phase.
 //!
 //! ```text
-//!            somebody joins                    all have joined, or time is over
+//!            a member joins                    all have joined, or timeout
 //!   Empty ------------------> Preparing ----------------------------------------> Completing
 //!     ^                        |     ^  ^                                             |
-//!     |   nobody is left       |     |  | somebody joins, leaves or falls silent      | the leader has shared out,
-//!     +------------------------+     |  +---------------------------------------------+ and that is written
+//!     |   no member left       |     |  | a member joins, leaves or times out         | the leader's assignment
+//!     +------------------------+     |  +---------------------------------------------+ is persisted
 //!                                    +--------------------- Stable <------------------+
 //! ```
 //!
@@ -33,7 +33,7 @@ const NOT_YET_KNOWN: u64 = u64::MAX;
 const CONSUMER: &str = "consumer";
 
 /// A request in progress: state to persist as one batch before awaiting the response.
-#[must_use = "a generation lasts once it is written"]
+#[must_use = "a generation takes effect only once it is persisted"]
 pub(super) struct Begun<T> {
     /// The group state to persist.
     pub(super) write: Option<StoredGroup>,
@@ -122,7 +122,7 @@ impl Group {
                 answer(&mut waiting, Ok(joined));
             }
             Ok(Admitted::Waits(id)) => {
-                let member = self.members.get_mut(&id).expect("it was let in");
+                let member = self.members.get_mut(&id).expect("the member was admitted");
                 // A retry supersedes the member's earlier request.
                 answer(&mut member.joining, Err(Refused::Rebalance));
                 member.joining = waiting;
@@ -141,7 +141,7 @@ impl Group {
         match self.may_sync(now_ms, sync) {
             Err(refused) => answer(&mut waiting, Err(refused)),
             Ok(()) => {
-                let member = self.members.get_mut(&sync.speaker.member).expect("it may ask");
+                let member = self.members.get_mut(&sync.speaker.member).expect("the member was validated");
                 member.has_synced = true;
                 answer(&mut member.syncing, Err(Refused::Rebalance));
                 if self.phase == Phase::Stable {
@@ -226,7 +226,7 @@ impl Group {
         let mut parts: BTreeMap<String, Bytes> = stored.members.into_iter().map(|m| (m.id, m.assignment)).collect();
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
-            let member = self.members.get_mut(&id).expect("they are its members");
+            let member = self.members.get_mut(&id).expect("the ids come from the member map");
             member.assignment = parts.remove(&id).unwrap_or_default();
             let mut waiting = member.syncing.take();
             if waiting.is_some() {
@@ -458,7 +458,7 @@ impl Group {
         let all = self.given.is_empty() && first.is_none() && self.members.values().all(|m| m.joining.is_some());
         if all || self.members.is_empty() {
             let nobody = self.complete(now_ms);
-            assert!(nobody.is_empty(), "all had joined");
+            assert!(nobody.is_empty(), "no member is removed if all have joined");
         }
     }
 
@@ -490,7 +490,7 @@ impl Group {
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
             let joined = self.joined(&id);
-            let member = self.members.get_mut(&id).expect("they are its members");
+            let member = self.members.get_mut(&id).expect("the ids come from the member map");
             member.has_synced = false;
             if member.joining.is_some() {
                 member.alive(now_ms);
@@ -577,23 +577,23 @@ impl Group {
         match self.phase {
             Phase::Empty => assert!(self.members.is_empty(), "an empty group has no members"),
             Phase::Preparing { first, .. } => {
-                assert!(!self.members.is_empty(), "somebody is waited for or waits");
+                assert!(!self.members.is_empty(), "a rebalancing group has members");
                 let all = first.is_none() && self.given.is_empty() && self.members.values().all(waits);
-                assert!(!all, "nobody waits for somebody who is there");
-                assert!(self.members.values().all(|m| m.syncing.is_none()), "nobody has a part between two generations");
+                assert!(!all, "the join phase ends once all members have joined");
+                assert!(self.members.values().all(|m| m.syncing.is_none()), "no SyncGroup is pending during the join phase");
             }
             Phase::Completing { .. } | Phase::Stable => {
-                assert!(!self.members.values().any(waits), "the generation that was waited for is here");
-                assert!(self.members.values().all(|m| m.can(&self.protocol)), "all can do what was chosen");
+                assert!(!self.members.values().any(waits), "no JoinGroup is pending after the join phase");
+                assert!(self.members.values().all(|m| m.can(&self.protocol)), "all members support the selected protocol");
             }
         }
         if self.phase == Phase::Stable {
-            assert!(self.members.values().all(|m| m.syncing.is_none()), "everybody has their part");
+            assert!(self.members.values().all(|m| m.syncing.is_none()), "no SyncGroup is pending in a stable group");
         }
-        assert_eq!(self.members.contains_key(&self.leader), !self.members.is_empty(), "a member leads");
+        assert_eq!(self.members.contains_key(&self.leader), !self.members.is_empty(), "the leader is a member");
         let named = self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, id.clone())));
-        assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "names are those of members");
-        assert!(self.given.keys().all(|id| !self.members.contains_key(id)), "an id is given once");
+        assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "instance ids match the static members");
+        assert!(self.given.keys().all(|id| !self.members.contains_key(id)), "a pending member id is not in use");
     }
 }
 

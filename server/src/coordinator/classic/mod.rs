@@ -36,7 +36,7 @@ const REBALANCE_MS: (u32, u32) = (1, SESSION_MS_MAX);
 /// A JoinGroup or SyncGroup request in progress.
 ///
 /// The caller must append `records` as one batch before any other coordinator call, and sync and apply them before awaiting the response.
-#[must_use = "a generation lasts only when its records are synced and applied"]
+#[must_use = "a generation takes effect only when its records are synced and applied"]
 #[derive(Debug)]
 pub struct Begun<T> {
     /// Records to append; at most one.
@@ -52,14 +52,14 @@ impl Coordinator {
         if !(SESSION_MS_MIN..=SESSION_MS_MAX).contains(&join.session_timeout_ms) {
             return Err(Refused::SessionTimeout { is: join.session_timeout_ms });
         }
-        at_most("a member's id", join.member.len(), NAME_BYTES_MAX)?;
-        at_most("a member's name", join.instance.as_ref().map_or(0, String::len), NAME_BYTES_MAX)?;
-        at_most("a client's id", join.client_id.len(), NAME_BYTES_MAX)?;
-        at_most("the kind of a group", join.protocol_type.len(), NAME_BYTES_MAX)?;
+        at_most("the member id", join.member.len(), NAME_BYTES_MAX)?;
+        at_most("the group instance id", join.instance.as_ref().map_or(0, String::len), NAME_BYTES_MAX)?;
+        at_most("the client id", join.client_id.len(), NAME_BYTES_MAX)?;
+        at_most("the protocol type", join.protocol_type.len(), NAME_BYTES_MAX)?;
         if join.protocols.len() > PROTOCOLS_MAX {
-            return Err(Refused::Full { what: "ways of sharing out", max: PROTOCOLS_MAX });
+            return Err(Refused::Full { what: "protocols per member", max: PROTOCOLS_MAX });
         }
-        join.protocols.iter().try_for_each(|p| at_most("the name of a way of sharing out", p.name.len(), NAME_BYTES_MAX))?;
+        join.protocols.iter().try_for_each(|p| at_most("a protocol name", p.name.len(), NAME_BYTES_MAX))?;
         if self.groups.contains_key(&join.group) || self.consumer.contains_key(&join.group) {
             // The group uses a protocol with server-side assignment.
             return Err(Refused::Inconsistent { is: String::new() });
@@ -87,7 +87,7 @@ impl Coordinator {
         let begun = group.sync(now_ms, sync);
         if begun.write.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX) {
             group.unwritten(now_ms);
-            return Err(Refused::TooLong { what: "what is shared out", max: GROUP_RECORD_BYTES_MAX });
+            return Err(Refused::TooLong { what: "the group assignment", max: GROUP_RECORD_BYTES_MAX });
         }
         Ok(Begun { records: self.record_generation(&sync.speaker.group, begun.write), answer: begun.answer })
     }

@@ -34,7 +34,7 @@ impl Seat {
     fn moves(&mut self) {
         self.coordinator = Coordinator::new();
         for record in &self.log {
-            self.coordinator.apply(&record.key, record.value.as_deref()).expect("it was written so");
+            self.coordinator.apply(&record.key, record.value.as_deref()).expect("valid record");
         }
         self.tell_topics();
         self.coordinator.check();
@@ -42,7 +42,7 @@ impl Seat {
 
     fn keep(&mut self, records: Vec<Record>) {
         for record in records {
-            self.coordinator.apply(&record.key, record.value.as_deref()).expect("it was written so");
+            self.coordinator.apply(&record.key, record.value.as_deref()).expect("valid record");
             self.log.push(record);
         }
         self.coordinator.check();
@@ -102,15 +102,15 @@ fn speaker(joined: &Joined) -> Speaker {
 
 /// Returns a response that must already be available.
 fn now<T>(answer: Answer<T>) -> Result<T, Refused> {
-    answer?.try_recv().expect("it is answered")
+    answer?.try_recv().expect("the response is ready")
 }
 
 fn later<T>(answer: Answer<T>) -> Receiver<Result<T, Refused>> {
-    let mut answer = answer.expect("it is taken");
-    assert!(answer.try_recv().is_err(), "it is not answered yet");
+    let mut answer = answer.expect("the request is accepted");
+    assert!(answer.try_recv().is_err(), "the response is still pending");
     answer
 }
 
 fn then<T>(mut answer: Receiver<Result<T, Refused>>) -> Result<T, Refused> {
-    answer.try_recv().expect("it is answered")
+    answer.try_recv().expect("the response is ready")
 }

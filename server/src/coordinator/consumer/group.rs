@@ -264,19 +264,19 @@ impl Group {
 
     /// Panics if an invariant is broken.
     pub(in super::super) fn check(&self, topics: &Topics) {
-        assert!(self.is_sound(topics), "everything is meant for one member who wants it");
+        assert!(self.is_sound(topics), "every subscribed partition is targeted at exactly one subscriber");
         let mut held = 0;
         for (id, member) in &self.members {
             assert!(member.epoch <= self.epoch, "{id} is ahead of its group");
-            assert!(member.assigned.is_disjoint(&member.revoking), "{id} keeps what it gives up");
+            assert!(member.assigned.is_disjoint(&member.revoking), "{id} has a partition that is both assigned and being revoked");
             for slot in member.held() {
                 assert_eq!(self.owners.get(slot), Some(id), "{slot:?} has one possible reader");
                 held += 1;
             }
         }
-        assert_eq!(held, self.owners.len(), "nothing is held by somebody who is gone");
+        assert_eq!(held, self.owners.len(), "no partition is owned by a removed member");
         let named = self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, Arc::clone(id))));
-        assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "names are those of members");
+        assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "instance ids match the static members");
     }
 }
 

@@ -216,7 +216,7 @@ impl Coordinator {
         if self.was_told_topics {
             return Ok(());
         }
-        let unclear = || BadRecord::new(crate::catalog::OFFSETS, key, "the partitions of a member make no sense");
+        let unclear = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid partition list in a member record");
         let member = stored.map(|stored| stored.read_back().ok_or_else(unclear)).transpose()?;
         if member.is_some() || self.consumer.contains_key(&name) {
             self.consumer.entry(name).or_default().read_back(id, member);
@@ -249,23 +249,23 @@ impl Coordinator {
             return Err(Refused::TooLong { what: "an id or a name", max: NAME_BYTES_MAX });
         }
         match beat.epoch {
-            0 if beat.rebalance_timeout_ms.is_none() => return invalid("who joins says how long it may take to give up partitions"),
-            0 if beat.owned.as_ref().is_some_and(|owned| !owned.is_empty()) => return invalid("who joins owns nothing"),
-            0 if beat.names.is_none() && beat.regex.is_none() => return invalid("who joins says what it subscribes to"),
-            AWAY if beat.instance.is_none() => return invalid("who goes away for a while has a name to come back under"),
-            AWAY | LEAVE | 1.. if beat.member.is_empty() => return invalid("a member says its id"),
+            0 if beat.rebalance_timeout_ms.is_none() => return invalid("the rebalance timeout is required when joining"),
+            0 if beat.owned.as_ref().is_some_and(|owned| !owned.is_empty()) => return invalid("the owned partitions must be empty when joining"),
+            0 if beat.names.is_none() && beat.regex.is_none() => return invalid("topic names or a regular expression are required when joining"),
+            AWAY if beat.instance.is_none() => return invalid("member epoch -2 requires an instance id"),
+            AWAY | LEAVE | 1.. if beat.member.is_empty() => return invalid("the member id is required"),
             AWAY..=i32::MAX => {}
-            _ => return invalid("an epoch is one that was given, 0, -1 or -2"),
+            _ => return invalid("the member epoch must be an assigned epoch, 0, -1 or -2"),
         }
         if [&beat.instance, &beat.rack].into_iter().flatten().any(String::is_empty) {
-            return invalid("a name is not empty");
+            return invalid("the instance id and the rack id must not be empty");
         }
         let names = beat.names.as_deref().unwrap_or_default();
         if names.len() > TOPICS_PER_MEMBER_MAX || names.iter().map(String::len).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Refused::TooLong { what: "the list of topics", max: NAMES_BYTES_MAX });
         }
         if names.iter().any(|name| !is_name(name)) {
-            return invalid("a topic's name has 1 to 255 bytes");
+            return invalid("a topic name must be 1 to 255 bytes long");
         }
         if let Some(regex) = beat.regex.as_deref().filter(|regex| !regex.is_empty()) {
             pattern::whole(regex)?;

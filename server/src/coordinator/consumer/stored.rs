@@ -3,7 +3,7 @@
 //! Partition sets are run-length encoded, with three small numbers per run:
 //!
 //! ```text
-//!   | topic id, less that of the run before | first partition, less the end of the run before in the same topic | partitions |
+//!   | topic id delta | gap after the previous run in the same topic | partition count |
 //! ```
 
 use super::{asked::Slot, member::Member, share::Assignor};

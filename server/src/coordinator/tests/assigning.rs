@@ -12,7 +12,7 @@ struct Person {
 fn run(counts: &BTreeMap<Arc<str>, u32>, people: &[Person]) -> Vec<BTreeSet<Part>> {
     let members: Vec<_> = people.iter().map(|p| Subscriber { topics: &p.topics, had: &p.had, holds: &p.had }).collect();
     let out = assign(counts, &members);
-    assert_eq!(out, assign(counts, &members), "the same arguments, the same answer");
+    assert_eq!(out, assign(counts, &members), "the assignor is deterministic");
     out
 }
 
@@ -55,7 +55,7 @@ fn moved(people: &[Person], out: &[BTreeSet<Part>]) -> usize {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "it is about real time")]
+#[expect(clippy::disallowed_methods, reason = "the test measures real time")]
 fn large_groups_are_assigned_quickly() {
     let counts: BTreeMap<Arc<str>, u32> = (0..100).map(|i| (Arc::from(format!("t{i:03}")), 100)).collect();
     let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();

@@ -325,7 +325,7 @@ fn single_membership_change_moves_minimal_partitions() {
         let must = if lost > 0 { lost } else { 200 / (had.len() + 1) };
         assert_eq!(moved, must, "round {round}");
         for part in &world.given_up {
-            assert_ne!(before[part], after[part], "{part:?} stayed where it was, and was given up meanwhile");
+            assert_ne!(before[part], after[part], "{part:?} was revoked although it did not move");
         }
     }
 }

@@ -40,7 +40,7 @@ fn commit(member: &str, epoch: i64, positions: Vec<Position>) -> CommitOffsets {
 
 fn apply(c: &mut Coordinator, records: &[Record]) {
     for r in records {
-        c.apply(&r.key, r.value.as_deref()).expect("we read what we wrote");
+        c.apply(&r.key, r.value.as_deref()).expect("valid record");
     }
     c.check();
 }
@@ -62,7 +62,7 @@ fn partition_moves_only_after_revocation_is_acknowledged() {
     let (a2, got) = said(&mut c, 20, &beat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
     assert_eq!(got, [t(0)]);
     assert!(a2 > a1);
-    assert_eq!(said(&mut c, 30, &beat("b", b1, &["t"], &[])).1, [], "a was told, and has not answered");
+    assert_eq!(said(&mut c, 30, &beat("b", b1, &["t"], &[])).1, [], "a has not acknowledged the revocation");
     // A delayed heartbeat from a: it reports no partitions, but with an old epoch.
     assert_eq!(said(&mut c, 31, &beat("a", a1, &["t"], &[])), (a2, vec![t(0)]));
     assert_eq!(said(&mut c, 32, &beat("b", b1, &["t"], &[])).1, [], "an old epoch proves nothing");
@@ -79,8 +79,8 @@ fn partition_moves_only_after_revocation_is_acknowledged() {
 fn lost_response_is_repeated_and_counts_as_owned() {
     let mut c = with(&[("t", 1)]);
     let (a1, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    assert_eq!(said(&mut c, 1, &beat("a", 0, &["t"], &[])), (a1, got), "the same answer to the same join");
-    assert_eq!(said(&mut c, 2, &beat("b", 0, &["t"], &[])).1, [], "a may have had the first answer");
+    assert_eq!(said(&mut c, 1, &beat("a", 0, &["t"], &[])), (a1, got), "a retried join gets the same response");
+    assert_eq!(said(&mut c, 2, &beat("b", 0, &["t"], &[])).1, [], "a may have received the first response");
 }
 
 #[test]
@@ -95,9 +95,9 @@ fn expired_members_lose_partitions_and_are_fenced() {
     assert_eq!(code(c.heartbeat(10_002, "host", &beat("a", a1, &["t"], &[("t", 0)]))), Code::UnknownMember);
     assert_eq!(code(c.commit(1, &commit("a", a1, vec![position(0, 5)]))), Code::UnknownMember);
     let (a2, _) = said(&mut c, 10_003, &beat("a", 0, &["t"], &[]));
-    assert!(a2 > a1, "epochs are never given twice");
+    assert!(a2 > a1, "epochs are never reused");
     assert_eq!(c.expire(99_999).len(), 2);
-    assert!(c.list().groups.is_empty(), "a group without members and positions is no more");
+    assert!(c.list().groups.is_empty(), "a group without members and offsets is removed");
 }
 
 /// A member loses a partition, another advances its offset, and the first regains it. A delayed commit from the first ownership is rejected (KIP-1251).
@@ -110,7 +110,7 @@ fn commit_from_earlier_ownership_is_fenced() {
     said(&mut c, 3, &beat("a", a2, &["t"], &[("t", 0)]));
     let (b2, got) = said(&mut c, 4, &beat("b", b1, &["t"], &[]));
     assert_eq!(got, [t(1)]);
-    let kept = c.commit(1, &commit("b", b2, vec![position(1, 12)])).expect("it may").records;
+    let kept = c.commit(1, &commit("b", b2, vec![position(1, 12)])).expect("accepted").records;
     apply(&mut c, &kept);
     said(&mut c, 5, &beat("b", -1, &["t"], &[]));
     let (a3, got) = said(&mut c, 6, &beat("a", a2, &["t"], &[("t", 0)]));
@@ -119,9 +119,9 @@ fn commit_from_earlier_ownership_is_fenced() {
         let commit = c.commit(1, &commit("a", late, vec![position(0, 3), position(1, 11)])).expect("it is a member");
         let refused: Vec<_> =
             commit.reply.failures.iter().map(|f| (f.position, f.failure.as_ref().map(|failure| failure.code()))).collect();
-        assert_eq!(refused, [(1, Some(Code::FencedMember))], "what it never gave up it may commit by any of its epochs");
+        assert_eq!(refused, [(1, Some(Code::FencedMember))], "a partition that was never revoked accepts any epoch of the member");
     }
-    assert!(c.commit(1, &commit("a", a3, vec![position(1, 13)])).expect("it may").reply.failures.is_empty());
+    assert!(c.commit(1, &commit("a", a3, vec![position(1, 13)])).expect("accepted").reply.failures.is_empty());
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn assignment_follows_topic_changes() {
     let before = c.describe(&DescribeGroup { group: "g".into() }).expect("there").epoch;
     c.set_topics(topics(&[("t", 3), ("u", 1)]));
     let after = c.describe(&DescribeGroup { group: "g".into() }).expect("there").epoch;
-    assert_eq!(before, after, "another topic is none of its business");
+    assert_eq!(before, after, "an unsubscribed topic does not change the epoch");
     c.set_topics(topics(&[]));
     assert_eq!(said(&mut c, 3, &beat("a", a, &["t"], &[("t", 0)])).1, []);
 }
@@ -195,7 +195,7 @@ fn members_commit_only_owned_partitions() {
     let failures: Vec<_> = plan.reply.failures.iter().map(|f| (f.position, f.failure.clone().map(|f| f.code))).collect();
     assert_eq!(failures, [(2, Some(Code::UnknownTopic as i32))]);
     let all = FetchOffsets { group: "g".into(), partitions: vec![] };
-    assert!(c.fetch_offsets(&all).positions.is_empty(), "nothing is kept before it is synced");
+    assert!(c.fetch_offsets(&all).positions.is_empty(), "a commit is invisible until it is applied");
     apply(&mut c, &plan.records);
     assert_eq!(c.fetch_offsets(&all).positions, [position(0, 7), position(1, 8)]);
     let one = FetchOffsets { partitions: vec![TopicPartitions { topic: "t".into(), partitions: vec![1, 5] }], ..all.clone() };
@@ -237,7 +237,7 @@ fn delayed_non_member_commit_is_ignored() {
         assert_eq!(
             again.records.len(),
             usize::from(committer == 0 || sequence <= 1),
-            "an older one, while {committer} {sequence} is written only"
+            "older commit while {committer} {sequence} is appended but not applied"
         );
         apply(&mut c, &plan.records);
         log.extend(plan.records);
@@ -246,7 +246,7 @@ fn delayed_non_member_commit_is_ignored() {
     log.extend(plan.records);
     let mut next = with(&[("t", 2)]);
     apply(&mut next, &log);
-    assert!(next.commit(1, &counted(7, 8, 19)).expect("accepted").records.is_empty(), "a new leader knows as much");
+    assert!(next.commit(1, &counted(7, 8, 19)).expect("accepted").records.is_empty(), "a new leader also detects the older commit");
     assert_eq!(next.commit(1, &counted(7, 10, 21)).expect("accepted").records.len(), 1);
 }
 
@@ -259,7 +259,7 @@ fn commit_from_earlier_membership_is_fenced() {
     let (a2, _) = said(&mut c, 10_001, &beat("a", 0, &["t"], &[]));
     assert_eq!(code(c.commit(1, &commit("a", a1, vec![position(0, 5)]))), Code::FencedMember);
     let (a3, _) = said(&mut c, 10_002, &beat("a", a2, &["t", "u"], &[("t", 0)]));
-    assert_eq!(a3, a2, "nothing was taken from it or given to it");
+    assert_eq!(a3, a2, "the assignment is unchanged");
     assert_eq!(c.commit(1, &commit("a", a2, vec![position(0, 6)])).expect("it is a member by this epoch").records.len(), 1);
     // The assignment grows. A commit in flight still belongs to the same membership.
     c.set_topics(topics(&[("t", 1), ("u", 1)]));
@@ -291,7 +291,7 @@ fn epochs_from_previous_coordinator_are_fenced() {
 #[test]
 fn offsets_survive_restart_but_not_topic_deletion() {
     let mut c = with(&[("t", 2)]);
-    let plan = c.commit(1, &commit("", 0, vec![position(0, 7), position(1, 8)])).expect("nobody consumes");
+    let plan = c.commit(1, &commit("", 0, vec![position(0, 7), position(1, 8)])).expect("the group is empty");
     apply(&mut c, &plan.records);
     let mut again = with(&[("t", 2)]);
     apply(&mut again, &plan.records);
@@ -305,7 +305,7 @@ fn offsets_survive_restart_but_not_topic_deletion() {
     assert_eq!(gone.len(), 2);
     assert!(again.fetch_offsets(&all).positions.is_empty());
     // Commit for the new topic before the tombstones are written.
-    let kept = again.commit(1, &commit("", 0, vec![position(1, 1)])).expect("nobody consumes");
+    let kept = again.commit(1, &commit("", 0, vec![position(1, 1)])).expect("the group is empty");
     apply(&mut again, &kept.records);
     let stale = again.still_stale(&gone);
     assert_eq!(stale, gone[..1]);
@@ -323,10 +323,10 @@ fn offsets_survive_restart_but_not_topic_deletion() {
     assert_eq!(late.set_topics(topics(&[("u", 1)])).len(), 2);
     assert!(late.set_topics(topics(&[("u", 1), ("v", 1)])).is_empty());
 
-    let gone = c.delete(&DeleteGroup { group: "g".into() }, 1).expect("nobody consumes");
+    let gone = c.delete(&DeleteGroup { group: "g".into() }, 1).expect("the group is empty");
     assert_eq!(gone.len(), 1);
     apply(&mut c, &gone);
-    let gone = c.delete(&DeleteGroup { group: "g".into() }, 9).expect("nobody consumes");
+    let gone = c.delete(&DeleteGroup { group: "g".into() }, 9).expect("the group is empty");
     apply(&mut c, &gone);
     assert!(c.list().groups.is_empty());
     assert_eq!(code(c.delete(&DeleteGroup { group: "g".into() }, 9)), Code::UnknownGroup);
@@ -345,13 +345,13 @@ fn limits_are_enforced() {
     assert_eq!(refuse(&mut c, &|b| b.topics = vec!["t".into(); 1_001]), Code::InvalidArgument);
     assert_eq!(refuse(&mut c, &|b| b.session_timeout_ms = 10), Code::InvalidArgument);
     for i in 0..MEMBERS_PER_GROUP_MAX {
-        c.heartbeat(0, "host", &beat(&format!("m{i}"), 0, &["t"], &[])).expect("room");
+        c.heartbeat(0, "host", &beat(&format!("m{i}"), 0, &["t"], &[])).expect("below the limit");
     }
     assert_eq!(refuse(&mut c, &|_| {}), Code::Overloaded);
     let mut long = position(0, 1);
     long.metadata = "x".repeat(METADATA_BYTES_MAX + 1);
     let c = with(&[("t", 1)]);
-    let plan = c.commit(1, &commit("", 0, vec![long])).expect("one position is bad, not the request");
+    let plan = c.commit(1, &commit("", 0, vec![long])).expect("one offset is invalid, not the request");
     assert_eq!(plan.reply.failures[0].failure.as_ref().map(|f| f.code), Some(Code::InvalidArgument as i32));
     assert_eq!(code(c.commit(1, &commit("", 0, vec![position(0, 1); 1_001]))), Code::InvalidArgument);
 }
@@ -383,7 +383,7 @@ fn leader_epoch_is_optional_in_offset_records() {
     let told = |c: &Coordinator| c.readable_positions("g").map(|p| (p.partition, p.offset, p.leader_epoch)).collect::<Vec<_>>();
     assert_eq!(told(&c), [(0, 7, None), (1, 8, Some(3))]);
     let new = Position { leader_epoch: Some(4), ..position(0, 9) };
-    let records = c.commit(1, &commit("", 0, vec![new])).expect("nobody is there").records;
+    let records = c.commit(1, &commit("", 0, vec![new])).expect("the group is empty").records;
     apply(&mut c, &records);
     assert_eq!(told(&c), [(0, 9, Some(4)), (1, 8, Some(3))]);
 }

@@ -35,7 +35,7 @@ pub(super) fn keep(coordinator: &mut Coordinator, log: &mut Vec<Record>) {
         written.extend(records);
         Ok::<(), ()>(())
     });
-    kept.expect("it has room");
+    kept.expect("the write cannot fail");
     put(coordinator, &written);
     log.extend(written);
 }
@@ -43,7 +43,7 @@ pub(super) fn keep(coordinator: &mut Coordinator, log: &mut Vec<Record>) {
 /// Applies written records.
 pub(super) fn put(coordinator: &mut Coordinator, written: &[Record]) {
     for record in written {
-        coordinator.apply(&record.key, record.value.as_deref()).expect("it was written so");
+        coordinator.apply(&record.key, record.value.as_deref()).expect("valid record");
     }
 }
 

@@ -115,7 +115,7 @@ fn offsets_do_not_expire_while_members_subscribe_to_their_topic() {
             seat.look();
         }
     }
-    assert_eq!(seat.kept("g"), ["a"], "nobody subscribes to the other topic");
+    assert_eq!(seat.kept("g"), ["a"], "no member subscribes to the other topic");
     // The last member leaves. Retention counts from here, also across a failover.
     seat.beat(-1);
     seat.look();
@@ -141,7 +141,7 @@ fn a_group_of_native_members_is_in_use_until_its_coordinator_fails() {
     }
     seat.moves();
     seat.look();
-    assert_eq!(seat.kept("g"), ["a"], "the member is on its way");
+    assert_eq!(seat.kept("g"), ["a"], "the member may still rejoin");
     seat.wait(7 * DAY_MS - 1);
     assert_eq!(seat.kept("g"), ["a"]);
     seat.wait(2);
@@ -377,8 +377,8 @@ fn a_user_takes_no_more_than_a_share_of_the_memory() {
     };
     let (greedy, other) = (fill(&mut seat, "greedy"), fill(&mut seat, "other"));
     assert!(other > greedy / 4 && other > 100, "{greedy} and {other} groups");
-    seat.coordinator.check_share("third", "t").expect("there is room for others");
-    seat.coordinator.check_share("greedy", "greedy-0").expect("its groups go on");
+    seat.coordinator.check_share("third", "t").expect("other users still have capacity");
+    seat.coordinator.check_share("greedy", "greedy-0").expect("existing groups keep working");
 }
 
 /// One user cannot exhaust the limit on groups with members, however small they are.
@@ -394,5 +394,5 @@ fn a_user_takes_no_more_than_a_share_of_the_groups() {
     };
     let greedy = (0..10_000).take_while(|n| join("greedy", *n)).count();
     assert!((5_000..5_100).contains(&greedy), "{greedy} groups of one user");
-    assert!((0..2_000).all(|n| join("other", n)), "there is room for others");
+    assert!((0..2_000).all(|n| join("other", n)), "other users still have capacity");
 }

@@ -236,7 +236,7 @@ impl Coordinator {
             }
         }
         for id in &changed {
-            tracing::info!(transactional_id = id, "a transaction was open for too long and is given up");
+            tracing::info!(transactional_id = id, "transaction timed out, aborting");
             self.note_transaction(id, now, true);
         }
         if now.is_certain {
@@ -326,7 +326,7 @@ impl Coordinator {
         }
         self.forget_transaction(id);
         if let Some(stored) = stored {
-            let unclear = || BadRecord::new(crate::catalog::OFFSETS, key, "a transaction makes no sense");
+            let unclear = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid transaction record");
             let is = stored.read_back().ok_or_else(unclear)?;
             self.transactions.insert(id.to_owned(), is);
             self.weigh_transaction(id);

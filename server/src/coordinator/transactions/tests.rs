@@ -113,7 +113,7 @@ fn protocol_v1_commits_and_aborts() {
     assert_eq!(seat.join("a", who, &[0], &[], false), Err(Refusal::State));
     assert_eq!(seat.join("a", who, &[0, 1], &["g"], true), Ok(1));
     assert_eq!(seat.join("a", who, &[1], &[], false), Ok(1));
-    assert_eq!(seat.join("a", who, &[2], &[], false), Err(Refusal::State), "it is not in it");
+    assert_eq!(seat.join("a", who, &[2], &[], false), Err(Refusal::State), "the partition was not added");
     assert_eq!(seat.join("a", who, &[9], &[], true), Err(Refusal::Unknown));
     assert_eq!(seat.end("a", who, true, false), Ok(Step::Wait));
     assert_eq!(seat.end("a", who, true, false), Ok(Step::Wait));
@@ -122,7 +122,7 @@ fn protocol_v1_commits_and_aborts() {
     seat.moves();
     let ending = seat.finish("a");
     assert_eq!((ending.who, ending.number, ending.commit, ending.partitions.len(), ending.groups.len()), (who, 1, true, 2, 1));
-    assert_eq!(seat.end("a", who, true, false), Ok(Step::Is(who)), "it is asked again");
+    assert_eq!(seat.end("a", who, true, false), Ok(Step::Is(who)), "a retry succeeds");
     assert_eq!(seat.join("a", who, &[3], &[], true), Ok(2), "the next one");
     assert_eq!(seat.end("a", who, false, false), Ok(Step::Wait));
     let ending = seat.finish("a");
@@ -136,14 +136,14 @@ fn protocol_v2_bumps_epoch_on_every_end() {
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Ok(1));
     assert_eq!(seat.end("a", (41, 0), true, true), Ok(Step::Wait));
-    assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Err(Refusal::Fenced), "what is still under way is too late");
+    assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Err(Refusal::Fenced), "requests in flight are fenced");
     assert_eq!(seat.finish("a").who, (41, 1));
-    assert_eq!(seat.end("a", (41, 0), true, true), Ok(Step::Is((41, 1))), "it is asked again");
-    assert_eq!(seat.end("a", (41, 0), false, true), Err(Refusal::State), "and not otherwise");
+    assert_eq!(seat.end("a", (41, 0), true, true), Ok(Step::Is((41, 1))), "a retry succeeds");
+    assert_eq!(seat.end("a", (41, 0), false, true), Err(Refusal::State), "a retry cannot change the outcome");
     assert_eq!(seat.end("a", (41, 1), false, true), Ok(Step::Is((41, 2))), "nothing was written");
     assert_eq!(seat.end("a", (41, 2), true, true), Err(Refusal::State));
     assert_eq!(seat.join("a", (41, 2), &[0], &[], true), Ok(2));
-    assert_eq!(seat.end("a", (41, 1), false, true), Err(Refusal::Fenced), "that was the one before");
+    assert_eq!(seat.end("a", (41, 1), false, true), Err(Refusal::Fenced), "the previous epoch is fenced");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn timed_out_transaction_is_aborted_after_failover() {
     assert_eq!(seat.join("a", (41, 0), &[0], &[], true), Ok(1));
     assert!(seat.wait(59 * SECOND).is_empty());
     seat.moves();
-    assert!(seat.wait(SECOND).is_empty(), "its time begins anew");
+    assert!(seat.wait(SECOND).is_empty(), "the timeout restarts after a failover");
     assert!(seat.wait(59 * SECOND).is_empty());
     assert_eq!(seat.wait(SECOND), ["a"]);
     assert_eq!(seat.finish("a").who, (41, 1));
@@ -220,9 +220,9 @@ fn a_producer_whose_epochs_run_out_gets_another_id() {
     assert_eq!(seat.end("a", last, true, true), Ok(Step::NeedsId));
     assert_eq!(seat.coordinator.end_transaction(seat.now, "a", last, true, true, Some(99)), Ok(Step::Wait));
     seat.keep();
-    assert_eq!(seat.finish("a").who, (41, i16::MAX), "nobody writes by the last epoch");
-    assert_eq!(seat.end("a", last, true, true), Ok(Step::Is((99, 0))), "it is asked again");
-    assert_eq!(seat.join("a", (99, 0), &[0], &[], true), Ok(1), "numbers begin anew with an id");
+    assert_eq!(seat.finish("a").who, (41, i16::MAX), "the last epoch is used only for markers");
+    assert_eq!(seat.end("a", last, true, true), Ok(Step::Is((99, 0))), "a retry succeeds");
+    assert_eq!(seat.join("a", (99, 0), &[0], &[], true), Ok(1), "transaction numbers restart with a new producer id");
 }
 
 /// A transaction too large for one record is rejected, and many changes are split across batches.
@@ -248,7 +248,7 @@ fn records_of_transactions_fit_into_batches() {
         batches.push(records.iter().map(|record| record.value.as_ref().map_or(0, bytes::Bytes::len)).sum::<usize>());
         Ok::<(), ()>(())
     });
-    kept.expect("it has room");
+    kept.expect("the write cannot fail");
     assert!(batches.len() > 20 && batches.iter().all(|bytes| *bytes < 2 * RECORD_BYTES_MAX), "{batches:?}");
 }
 
@@ -260,9 +260,9 @@ fn offsets_stay_pending_until_transaction_ends() {
     let fetch = millpond_wire::messages::FetchOffsets { group: "g".into(), ..Default::default() };
     let offsets =
         |seat: &Seat| seat.coordinator.fetch_offsets(&fetch).positions.iter().map(|p| (p.partition, p.offset)).collect::<Vec<_>>();
-    let commit = seat.coordinator.commit_from_kafka(seat.now, &speaker, vec![position(0, 5)], None).expect("it may");
+    let commit = seat.coordinator.commit_from_kafka(seat.now, &speaker, vec![position(0, 5)], None).expect("accepted");
     seat.put(commit.records);
-    let commit = seat.coordinator.commit_in_transaction(seat.now, &speaker, vec![position(0, 9), position(1, 3)], 41, 1).expect("it may");
+    let commit = seat.coordinator.commit_in_transaction(seat.now, &speaker, vec![position(0, 9), position(1, 3)], 41, 1).expect("accepted");
     seat.put(commit.records);
     assert_eq!(offsets(&seat), [(0, 5)]);
     assert_eq!(seat.coordinator.unstable("g").len(), 2);
@@ -278,7 +278,7 @@ fn offsets_stay_pending_until_transaction_ends() {
     let some = seat.coordinator.end_in_group("g", 41, 1, true, 2);
     seat.put(some);
     assert_eq!((offsets(&seat), seat.coordinator.unstable("g").len()), (vec![(0, 9), (1, 3)], 0));
-    let commit = seat.coordinator.commit_in_transaction(seat.now, &speaker, vec![position(0, 77)], 41, 2).expect("it may");
+    let commit = seat.coordinator.commit_in_transaction(seat.now, &speaker, vec![position(0, 77)], 41, 2).expect("accepted");
     seat.put(commit.records);
     let given_up = seat.coordinator.end_in_group("g", 41, 2, false, 100);
     seat.put(given_up);
@@ -291,17 +291,17 @@ fn hanging_transaction_is_aborted_independently_of_ongoing_one() {
     let mut seat = Seat::new();
     assert_eq!(seat.init("a", None), Ok(Step::Is((41, 0))));
     let who = (41, 0);
-    assert_eq!(seat.disown(99, 0, 5), Ok(None), "nobody knows it");
+    assert_eq!(seat.disown(99, 0, 5), Ok(None), "unknown producer");
     assert_eq!(seat.disown(41, 0, 0), Ok(Some(1)));
     assert_eq!(seat.join("a", who, &[0], &[], true), Ok(2));
-    assert_eq!(seat.disown(41, 0, 1), Err(Refusal::State), "it is a part of what is open");
+    assert_eq!(seat.disown(41, 0, 1), Err(Refusal::State), "the partition is in the ongoing transaction");
     assert_eq!(seat.disown(41, 1, 0), Ok(Some(3)));
     seat.moves();
     assert_eq!(seat.join("a", who, &[1], &[], true), Ok(4), "its markers come after that one");
     assert_eq!(seat.end("a", who, true, false), Ok(Step::Wait));
     assert_eq!(seat.disown(41, 2, 0), Err(Refusal::Concurrent));
     assert_eq!(seat.finish("a").number, 4);
-    assert_eq!(seat.disown(41, 0, 9), Ok(Some(10)), "the partition knows of later ones: they were forgotten here");
+    assert_eq!(seat.disown(41, 0, 9), Ok(Some(10)), "the partition has seen higher numbers than the coordinator remembers");
     assert_eq!(seat.join("a", who, &[0], &[], true), Ok(11));
     assert_eq!(seat.disown(41, 1, i32::MAX as u32), Err(Refusal::Full));
 }
@@ -353,7 +353,7 @@ fn each_transaction_has_exactly_one_outcome() {
                     };
                     let was_open = is_open(&seat);
                     if let Ok(Some(number)) = seat.disown(id, part, dice.roll(3) as u32) {
-                        assert!(!was_open, "seed {seed}: {part} is a part of what is open");
+                        assert!(!was_open, "seed {seed}: {part} is in the ongoing transaction");
                         assert!(disowned.insert((id, number)), "seed {seed}: {number} twice");
                         assert!(!ends.contains_key(&(id, number)), "seed {seed}: {number} is the coordinator's");
                     }
@@ -365,7 +365,7 @@ fn each_transaction_has_exactly_one_outcome() {
                     if let Some(ending) = seat.coordinator.ending("a") {
                         let told = ends.insert((ending.who.0, ending.number), ending.commit);
                         assert!(!disowned.contains(&(ending.who.0, ending.number)), "seed {seed}: {ending:?} has the number of another");
-                        assert!(told.is_none_or(|told| told == ending.commit), "seed {seed}: {ending:?} ended otherwise before");
+                        assert!(told.is_none_or(|told| told == ending.commit), "seed {seed}: {ending:?} had a different outcome before");
                         newest = newest.max(ending.who);
                         if dice.one_in(2) {
                             seat.finish("a");

@@ -37,7 +37,7 @@ const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
 fn forbidden() -> Refused {
-    refused(codes::CLUSTER_AUTHORIZATION_FAILED, "ACLs may not be looked after by this client")
+    refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to manage ACLs")
 }
 
 /// Estimates the memory of a response, in bytes.
@@ -86,7 +86,7 @@ fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [
         if number == ANY {
             return Ok(None);
         }
-        of(number).map(Some).ok_or_else(|| refused(codes::INVALID_REQUEST, "a number of the filter means nothing"))
+        of(number).map(Some).ok_or_else(|| refused(codes::INVALID_REQUEST, "the filter contains an unknown code"))
     }
     let [name, principal, host] = texts.map(|text| text.map(|text| text.to_string()));
     let pattern = match pattern {
@@ -124,7 +124,7 @@ pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
 
 fn wanted(creation: &AclCreation) -> Result<Acl, Refused> {
     fn part<T>(one: Option<T>) -> Result<T, Refused> {
-        one.ok_or_else(|| refused(codes::INVALID_REQUEST, "an ACL is of one resource and pattern, one operation, and lets or forbids"))
+        one.ok_or_else(|| refused(codes::INVALID_REQUEST, "an ACL needs a specific resource type, pattern type, operation and permission"))
     }
     let acl = Acl {
         resource: part(ResourceType::of_number(creation.resource_type))?,
@@ -161,7 +161,7 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
         let done = if !may {
             Err(forbidden())
         } else if number >= FILTERS_MAX {
-            Err(refused(codes::INVALID_REQUEST, "at most 100 filters are taken at a time"))
+            Err(refused(codes::INVALID_REQUEST, "at most 100 filters are allowed at a time"))
         } else {
             delete_one(front, asked, &mut gone).await
         };

@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn transient_coordinator_failures_are_retriable() {
         for code in [Code::NotOwner, Code::Unavailable, Code::Overloaded, Code::DiskFull, Code::Outdated, Code::MaybeDone] {
-            let told = of_coordinator(&Failure::new(code, "it passes", "come again"));
+            let told = of_coordinator(&Failure::new(code, "transient", "retry"));
             assert!(
                 [NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS].contains(&told),
-                "{code:?} is told as {told}"
+                "{code:?} maps to {told}"
             );
         }
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId,
     TopicName,
-    consumer_group_describe_response::{Assignment as Told, DescribedGroup, Member, TopicPartitions as ToldPartitions},
+    consumer_group_describe_response::{Assignment as DescribedAssignment, DescribedGroup, Member, TopicPartitions as DescribedPartitions},
     consumer_group_heartbeat_request::TopicPartitions as Owned,
     consumer_group_heartbeat_response::{Assignment, TopicPartitions},
 };
@@ -122,7 +122,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
         let operations = asked.include_authorized_operations.then(|| front.authorized_operations(conn, ResourceType::Group, &name));
         let described = match front.core.described_consumer(name.to_string()).await {
             Err(failure) => group.with_error_code(codes::of_coordinator(&failure)).with_error_message(Some(codes::text(&failure))),
-            Ok(None) => group.with_error_code(codes::GROUP_ID_NOT_FOUND).with_error_message(Some(text("it has no members of this sort"))),
+            Ok(None) => group.with_error_code(codes::GROUP_ID_NOT_FOUND).with_error_message(Some(text("the group has no members that use the consumer protocol"))),
             // Reject the group if its members use topics that the client may not describe.
             Ok(Some(Described { members, .. })) if !sees(front, conn, &members) => group.with_error_code(codes::TOPIC_AUTHORIZATION_FAILED),
             Ok(Some(Described { state: is, epoch, assignor, members })) => group
@@ -149,10 +149,10 @@ fn sees<R: Rt>(front: &Front<R>, conn: &Conn<R>, members: &[DescribedMember]) ->
 fn member<R: Rt>(front: &Front<R>, version: i16, m: DescribedMember) -> Member {
     let told = |parts: Vec<Parts>| {
         let topic = |part: Parts| {
-            let topic = ToldPartitions::default().with_topic_id(uuid(topic_id(front, part.topic_id)));
+            let topic = DescribedPartitions::default().with_topic_id(uuid(topic_id(front, part.topic_id)));
             topic.with_partitions(partitions(part.partitions)).with_topic_name(TopicName(text(&part.topic)))
         };
-        Told::default().with_topic_partitions(parts.into_iter().map(topic).collect())
+        DescribedAssignment::default().with_topic_partitions(parts.into_iter().map(topic).collect())
     };
     let member = Member::default()
         .with_member_id(text(&m.member))

@@ -55,8 +55,8 @@ pub(super) fn may_read<R: Rt>(front: &Front<R>, conn: &Conn<R>, group: &str) -> 
 }
 
 /// Flattens a coordinator result, mapping both kinds of error to Kafka codes.
-pub(super) fn outcome<T>(answered: Result<Result<T, Refused>, Failure>) -> Result<T, i16> {
-    match answered {
+pub(super) fn outcome<T>(result: Result<Result<T, Refused>, Failure>) -> Result<T, i16> {
+    match result {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(refused)) => Err(codes::of_refused(&refused)),
         Err(failure) => Err(codes::of_coordinator(&failure)),

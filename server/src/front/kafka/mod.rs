@@ -136,13 +136,13 @@ pub(super) enum Closed {
         error: WireError,
     },
     /// A request was sent before the required authentication.
-    #[error("{0} was asked for by somebody who has not shown who it is")]
+    #[error("{0} was requested by an unauthenticated client")]
     Stranger(&'static str),
     /// A known but unsupported API.
-    #[error("{0} was asked for, which is not advertised")]
+    #[error("{0} was requested, which is not advertised")]
     Unadvertised(&'static str),
     /// A batch with `acks=0` failed, so no response can carry the error.
-    #[error("a batch that was not to be acknowledged is refused: {0}")]
+    #[error("a batch with acks=0 was rejected: {0}")]
     Unacknowledged(String),
 }
 
@@ -199,7 +199,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake
         } else {
             let asked = ApiVersionsRequest::read(request.body, version)?;
             let (name, of) = (&*asked.client_software_name, &*asked.client_software_version);
-            tracing::debug!(peer = %conn.peer, client = &*conn.client(), software = name, version = of, "a client of Kafka's protocol");
+            tracing::debug!(peer = %conn.peer, client = &*conn.client(), software = name, version = of, "Kafka client connected");
             transactions::with_features(ApiVersionsResponse::new(APIS), name, of).frame(version, correlation_id)
         };
         ready(conn, request.api, now, &answer);
@@ -278,7 +278,7 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) 
 pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: Request, working: &mut Working) -> Option<Reply> {
     if front.core.cluster.learning.get() {
         // Closing makes the client try another node, which may have current metadata.
-        tracing::debug!(peer = %conn.peer, "a connection is closed: this node does not know yet what its cluster knows");
+        tracing::debug!(peer = %conn.peer, "closing connection: this node is catching up on cluster metadata");
         return None;
     }
     let name = request.api.name;
@@ -290,7 +290,7 @@ pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reque
     match reply {
         Ok(reply) => Some(reply),
         Err(error) => {
-            tracing::info!(peer = %conn.peer, client = &*conn.client(), request = name, %error, "a connection is closed: a request cannot be read");
+            tracing::info!(peer = %conn.peer, client = &*conn.client(), request = name, %error, "closing connection: malformed request");
             None
         }
     }

@@ -53,11 +53,11 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         Err(failure) => (Vec::new(), codes::of(&failure)),
     };
     let mut results = results.into_iter();
-    let mut partition = |index: i32, asked: i64| {
+    let mut partition = |index: i32, timestamp: i64| {
         let result = results.next();
         let failed = result.as_ref().and_then(|r| r.failure.as_ref()).map_or(failure, codes::of);
         // Like Kafka, return no offset if the lookup needs a record and none was found.
-        let needs_record = asked >= 0 || matches!(asked, NEWEST | LATEST_TIERED);
+        let needs_record = timestamp >= 0 || matches!(timestamp, NEWEST | LATEST_TIERED);
         let found = result.filter(|r| failed == codes::NONE && (!needs_record || r.time_ms >= 0));
         let answer = ListOffsetsPartitionResponse::default().with_partition_index(index).with_error_code(failed);
         let epoch = found.as_ref().and_then(|r| r.leader_epoch).filter(|_| request.header.version >= EPOCHS_SINCE);

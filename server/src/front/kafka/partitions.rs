@@ -31,7 +31,7 @@ pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
     for topic in asked.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
         let done = async {
             if !front.may(conn, Operation::Alter, ResourceType::Topic, &topic.name) {
-                return Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "it may not be altered by this client"));
+                return Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "this client is not authorized to alter the topic"));
             }
             let change = change(front, topic)?;
             if asked.validate_only {

@@ -3,7 +3,7 @@
 use super::{
     super::{
         Front,
-        conn::{Answer, Conn, OUTCOME_BYTES, Outcomes, Told as ToldHow},
+        conn::{Answer, Conn, OUTCOME_BYTES, Outcomes, Told as ConnProduceContext},
         dispatch::{BATCHES_FEW, BATCHES_MAX},
     },
     Closed, codes,
@@ -154,7 +154,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
     }
     let outcomes =
         if outcomes.len() == 1 { outcomes.pop().map_or(Outcomes::Many(Vec::new()), Outcomes::One) } else { Outcomes::Many(outcomes) };
-    conn.push(Answer::Produced { told: ToldHow::Kafka(Box::new(told)), began: now, outcomes, held });
+    conn.push(Answer::Produced { told: ConnProduceContext::Kafka(Box::new(told)), began: now, outcomes, held });
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use crate::{
 use bytes::Bytes;
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest, DescribeClientQuotasResponse,
-    alter_client_quotas_request::{EntryData as Asked, OpData},
+    alter_client_quotas_request::{EntryData as AlterEntry, OpData},
     alter_client_quotas_response::{EntityData as AlteredEntity, EntryData as Altered},
     describe_client_quotas_request::ComponentData,
     describe_client_quotas_response::{EntityData, EntryData, ValueData},
@@ -45,7 +45,7 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeClientQuotasRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::DescribeConfigs) {
-        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "quotas may not be read by this client");
+        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to describe quotas");
         return answered(request, &DescribeClientQuotasResponse::default().with_outcome(Err(why)).with_entries(None));
     }
     if let Err(refused) = check_components(&asked.components) {
@@ -81,16 +81,16 @@ fn check_components(components: &[ComponentData]) -> Result<(), Refused> {
     for (number, component) in components.iter().enumerate() {
         let (kind, name) = (&*component.entity_type, component._match.is_some());
         if kind.is_empty() {
-            return invalid("a part of the filter names no kind of entity");
+            return invalid("a filter component has no entity type");
         }
         if ![USER, CLIENT_ID, IP].contains(&kind) {
-            return Err(refused(codes::UNSUPPORTED_VERSION, &format!("{kind} is no kind of entity that has quotas")));
+            return Err(refused(codes::UNSUPPORTED_VERSION, &format!("unsupported entity type {kind}")));
         }
         if components[..number].iter().any(|before| *before.entity_type == *kind) {
-            return invalid("the filter names a kind of entity twice");
+            return invalid("duplicate entity type in the filter");
         }
         if !matches!((component.match_type, name), (EXACT, true) | (DEFAULT | ANY, false)) {
-            return invalid("a name goes with an exact match, and with no other");
+            return invalid("an exact match requires a name, and other match types must not have one");
         }
     }
     Ok(())
@@ -109,21 +109,21 @@ fn is_asked(components: &[ComponentData], strict: bool, whose: &Whose) -> bool {
 }
 
 /// Parses the entity of an entry.
-fn whose(entry: &Asked) -> Result<Whose, &'static str> {
+fn whose(entry: &AlterEntry) -> Result<Whose, &'static str> {
     let mut whose = Whose { user: None, client: None };
     for entity in &entry.entity {
         let kept = match &*entity.entity_type {
             USER => &mut whose.user,
             CLIENT_ID => &mut whose.client,
-            _ => return Err("users and client ids have quotas, and nothing else"),
+            _ => return Err("only users and client ids can have quotas"),
         };
         // A null name is the default entity; an empty name is invalid.
         if entity.entity_name.as_deref() == Some("") || kept.replace(entity.entity_name.as_deref().unwrap_or_default().to_owned()).is_some()
         {
-            return Err("a quota is of one user, one client id, or one of each; their names are not empty");
+            return Err("a quota entity has at most one user and one client id, with non-empty names");
         }
     }
-    if entry.entity.is_empty() { Err("a quota is of a user, a client id, or both") } else { Ok(whose) }
+    if entry.entity.is_empty() { Err("a quota entity needs a user, a client id, or both") } else { Ok(whose) }
 }
 
 fn values(quota: Quota) -> Vec<ValueData> {
@@ -141,7 +141,7 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
         let done = if may {
             alter_one(front, &entry, asked.validate_only).await
         } else {
-            Err(refused(codes::CLUSTER_AUTHORIZATION_FAILED, "quotas may not be altered by this client"))
+            Err(refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to alter quotas"))
         };
         let entity =
             entry.entity.into_iter().map(|e| AlteredEntity::default().with_entity_type(e.entity_type).with_entity_name(e.entity_name));
@@ -150,7 +150,7 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
     answered(request, &AlterClientQuotasResponse::default().with_entries(entries))
 }
 
-async fn alter_one<R: Rt>(front: &Rc<Front<R>>, entry: &Asked, dry_run: bool) -> Result<(), Refused> {
+async fn alter_one<R: Rt>(front: &Rc<Front<R>>, entry: &AlterEntry, dry_run: bool) -> Result<(), Refused> {
     let refuse = |why: &str| refused(codes::INVALID_REQUEST, why);
     let whose = whose(entry).map_err(refuse)?;
     let there = front.core.catalog.borrow().quota(&whose);
@@ -195,12 +195,12 @@ mod tests {
         let hers = Whose { user: Some("ann".into()), ..one.clone() };
         let exact = [component(CLIENT_ID, 0, Some("one"))];
         assert!(is_asked(&exact, true, &one) && !is_asked(&exact, false, &two) && !is_asked(&exact, false, &default));
-        assert!(is_asked(&exact, false, &hers) && !is_asked(&exact, true, &hers), "strictly, it is of her as well");
+        assert!(is_asked(&exact, false, &hers) && !is_asked(&exact, true, &hers), "a strict filter rejects the extra user component");
         let any_default = [component(CLIENT_ID, 1, None)];
         assert!(is_asked(&any_default, true, &default) && !is_asked(&any_default, false, &one));
         let any = [component(CLIENT_ID, 2, None)];
         assert!(is_asked(&any, true, &default) && is_asked(&any, true, &one));
-        assert!(is_asked(&[], false, &one) && !is_asked(&[], true, &one), "nothing but nothing is asked for");
+        assert!(is_asked(&[], false, &one) && !is_asked(&[], true, &one), "an empty strict filter matches nothing");
         assert!(!is_asked(&[component(USER, 2, None)], false, &one) && is_asked(&[component(USER, 2, None)], false, &hers));
         let both = [component(CLIENT_ID, 2, None), component(USER, 0, Some("ann"))];
         assert!(!is_asked(&both, false, &one) && is_asked(&both, true, &hers));
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn quota_entities_are_validated() {
         let entity = |kind: &str, name: Option<&str>| Entity::default().with_entity_type(text(kind)).with_entity_name(name.map(text));
-        let of = |entity: Vec<Entity>| whose(&Asked::default().with_entity(entity));
+        let of = |entity: Vec<Entity>| whose(&AlterEntry::default().with_entity(entity));
         assert_eq!(of(vec![entity(USER, Some("ann"))]), Ok(Whose { user: Some("ann".into()), client: None }));
         assert_eq!(of(vec![entity(CLIENT_ID, None), entity(USER, None)]), Ok(Whose { user: Some("".into()), client: Some("".into()) }));
         let wrong = [vec![], vec![entity("ip", None)], vec![entity(USER, Some(""))], vec![entity(USER, Some("a")), entity(USER, None)]];

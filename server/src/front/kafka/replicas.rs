@@ -129,7 +129,7 @@ impl Wanted {
 pub(super) async fn reassign<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: AlterPartitionReassignmentsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Alter) {
-        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "replicas may not be moved by this client");
+        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to reassign partitions");
         return answered(request, &AlterPartitionReassignmentsResponse::default().with_outcome(Err(why)));
     }
     look_elsewhere(front).await;
@@ -186,17 +186,17 @@ fn placement<R: Rt>(
     let known = known.ok_or((codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"))?;
     let Some(brokers) = &asked.replicas else {
         if known.replicas.as_ref().is_none_or(|replicas| replicas.is_settled()) {
-            return Err((codes::NO_REASSIGNMENT_IN_PROGRESS, "its replicas are where they are to be"));
+            return Err((codes::NO_REASSIGNMENT_IN_PROGRESS, "no reassignment is in progress for this partition"));
         }
         return Ok(Placement { partition, nodes: Vec::new() });
     };
     let nodes = metadata::nodes(brokers);
     let is_known = |node: &u64| *node == front.core.identity.node_id || catalog.node(*node).is_some();
     if nodes.is_empty() || !nodes.iter().all(is_known) || nodes.iter().collect::<BTreeSet<_>>().len() != nodes.len() {
-        return Err((codes::INVALID_REPLICA_ASSIGNMENT, "a replica is on a broker that there is, and each broker has one"));
+        return Err((codes::INVALID_REPLICA_ASSIGNMENT, "replicas must be a non-empty list of distinct, known brokers"));
     }
     if !may_grow && nodes.len() != known.nodes().len() {
-        return Err((codes::INVALID_REPLICATION_FACTOR, "it is to keep its number of replicas"));
+        return Err((codes::INVALID_REPLICATION_FACTOR, "the request does not allow changing the replication factor"));
     }
     Ok(Placement { partition, nodes })
 }
@@ -205,7 +205,7 @@ fn placement<R: Rt>(
 pub(super) async fn reassignments<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: ListPartitionReassignmentsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
-        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "moves of replicas may not be read by this client");
+        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to list reassignments");
         return answered(request, &ListPartitionReassignmentsResponse::default().with_outcome(Err(why)));
     }
     look_elsewhere(front).await;
@@ -313,13 +313,13 @@ fn stand<R: Rt>(front: &Front<R>, topic: &str, partition: i32) -> Stand {
 fn elected(before: &Stand, after: &Stand, unclean: bool) -> (i16, &'static str) {
     match (before, after) {
         (_, Stand::Unknown) => (codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"),
-        (Stand::Preferred, Stand::Preferred) => (codes::ELECTION_NOT_NEEDED, "the replica that should lead it does"),
-        (_, Stand::Preferred | Stand::Other) if unclean => (codes::ELECTION_NOT_NEEDED, "a replica leads it"),
+        (Stand::Preferred, Stand::Preferred) => (codes::ELECTION_NOT_NEEDED, "the preferred replica is already the leader"),
+        (_, Stand::Preferred | Stand::Other) if unclean => (codes::ELECTION_NOT_NEEDED, "the partition has a leader"),
         (_, Stand::Preferred) => (codes::NONE, ""),
-        (_, Stand::Other) => (codes::PREFERRED_LEADER_NOT_AVAILABLE, "the replica that should lead it cannot do so yet"),
+        (_, Stand::Other) => (codes::PREFERRED_LEADER_NOT_AVAILABLE, "the preferred replica is not available yet"),
         (_, Stand::Nobody) => (
             codes::ELIGIBLE_LEADERS_NOT_AVAILABLE,
-            "nobody leads it: a majority of its replicas is needed; if they are lost for good, see `millpond node recover`",
+            "the partition has no leader: a majority of its replicas is needed; if they are permanently lost, see `millpond node recover`",
         ),
     }
 }

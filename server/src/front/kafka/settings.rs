@@ -142,7 +142,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
         front.core.rt.yield_if_needed().await;
         let (kind, name) = (resource.resource_type, &resource.resource_name);
         let all = match may_not(front, conn, Operation::DescribeConfigs, kind, name) {
-            Some(code) => Err(refused(code, "its settings may not be read by this client")),
+            Some(code) => Err(refused(code, "this client is not authorized to describe the settings of this resource")),
             None => settings_of(front, conn, kind, name),
         };
         let keys = resource.configuration_keys;
@@ -153,7 +153,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             if room.take(told.len() * SETTING_BYTES) {
                 return Ok(told);
             }
-            let why = "this is more than one answer has room for: ask for the settings of fewer at a time";
+            let why = "the response would be too large: describe fewer resources per request";
             Err(refused(codes::INVALID_REQUEST, why))
         });
         let result = DescribeConfigsResult::default().with_resource_type(kind).with_resource_name(name.clone());
@@ -177,7 +177,7 @@ fn settings_of<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: i8, name: &str) ->
             check_node(front, name)?;
             Ok(node_settings::all(front, conn))
         }
-        _ => Err(refused(codes::INVALID_REQUEST, "settings are those of topics and brokers")),
+        _ => Err(refused(codes::INVALID_REQUEST, "only topics and brokers have settings")),
     }
 }
 
@@ -319,7 +319,7 @@ async fn alter_one<R: Rt>(
     dry_run: bool,
 ) -> Result<(), Refused> {
     if let Some(code) = may_not(front, conn, Operation::AlterConfigs, *kind, name) {
-        return Err(refused(code, "its settings may not be changed by this client"));
+        return Err(refused(code, "this client is not authorized to alter the settings of this resource"));
     }
     if changes.iter().map(|change| &change.name).collect::<BTreeSet<_>>().len() < changes.len() {
         return Err(refused(codes::INVALID_REQUEST, "a setting is changed twice in one request"));
@@ -370,7 +370,7 @@ fn changed(now: &TopicSettings, Change { name, operation, value }: Change) -> Re
     let value = value.unwrap_or_default();
     let is_list = find(&name).is_none_or(|spec| type_of(spec) == Type::List);
     if [APPEND, SUBTRACT].contains(&operation) && !is_list {
-        return Err(refused(codes::INVALID_CONFIG, &format!("{name} is no list: it can only be set or deleted")));
+        return Err(refused(codes::INVALID_CONFIG, &format!("{name} is not a list: it can only be set or deleted")));
     }
     let words: Vec<&str> = value.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
     let had = now.value(&name).unwrap_or_default().split(',').filter(|word| !word.is_empty());
@@ -379,7 +379,7 @@ fn changed(now: &TopicSettings, Change { name, operation, value }: Change) -> Re
         RESET => return Ok(Setting { name, ..Setting::default() }),
         APPEND => had.filter(|word| !words.contains(word)).chain(words.iter().copied()).collect::<Vec<_>>().join(","),
         SUBTRACT => had.filter(|word| !words.contains(word)).collect::<Vec<_>>().join(","),
-        _ => return Err(refused(codes::INVALID_REQUEST, "a setting is set, deleted, appended to or subtracted from")),
+        _ => return Err(refused(codes::INVALID_REQUEST, "unknown config operation: expected set, delete, append or subtract")),
     };
     setting(&name, value)
 }

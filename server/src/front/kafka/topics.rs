@@ -154,7 +154,7 @@ pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
     for topic in asked.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
         let result = result(&topic.name);
         if !front.may_create(conn, &topic.name) {
-            let why = refused(codes::TOPIC_AUTHORIZATION_FAILED, "it may not be created by this client");
+            let why = refused(codes::TOPIC_AUTHORIZATION_FAILED, "this client is not authorized to create the topic");
             topics.push(result.with_outcome(Err(why)));
             continue;
         }
@@ -292,7 +292,7 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
             let number = metadata::topic_number(front, TopicId(id.into_bytes()));
             delete_topic(front, &name, number, allowed(asked.timeout_ms)).await.map_err(|failure| of_controller(&failure))
         } else {
-            Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "it may not be deleted by this client"))
+            Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "this client is not authorized to delete the topic"))
         };
         // A client that gave only the id gets the name only if it may describe the topic.
         let may_see = id.is_nil() || front.may(conn, Operation::Describe, ResourceType::Topic, &name);

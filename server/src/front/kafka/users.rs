@@ -40,7 +40,7 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
 pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let asked: DescribeUserScramCredentialsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
-        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "users may not be read by this client");
+        let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to describe users");
         return answered(request, &DescribeUserScramCredentialsResponse::default().with_outcome(Err(why)));
     }
     look_elsewhere(front).await;
@@ -65,7 +65,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
                 result.with_outcome(Err(refused(code, why)))
             };
             match catalog.user(&name) {
-                _ if times > 1 => failed(codes::DUPLICATE_RESOURCE, "a user is asked for twice in one request"),
+                _ if times > 1 => failed(codes::DUPLICATE_RESOURCE, "the request names this user more than once"),
                 Some(kept) => told(&name, kept),
                 None => failed(codes::RESOURCE_NOT_FOUND, "there is no such user"),
             }
@@ -99,7 +99,7 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
     let mut results = Vec::with_capacity(users.len());
     for (name, wanted) in users {
         let done = match wanted {
-            _ if !may => Err(refused(codes::CLUSTER_AUTHORIZATION_FAILED, "users may not be altered by this client")),
+            _ if !may => Err(refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to alter users")),
             Ok(wanted) => {
                 let alter = (Kind::AlterUser, |again| AlterUser { again, ..wanted.clone() });
                 let done: Result<Done, Failure> = change(front, alter, (Change::User, |_| Done {}), CHANGE_MAX).await;
@@ -112,7 +112,7 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
     answered(request, &AlterUserScramCredentialsResponse::default().with_results(results))
 }
 
-const NOT_THERE: (i16, &str) = (codes::RESOURCE_NOT_FOUND, "there is no such user, or he has no password for this mechanism");
+const NOT_THERE: (i16, &str) = (codes::RESOURCE_NOT_FOUND, "there is no such user, or the user has no password for this mechanism");
 
 /// Adds an upsert or a deletion to a user's changes. The first error for a user is final.
 fn want(
@@ -147,7 +147,7 @@ fn want(
 fn derived(mechanism: Mechanism, asked: &ScramCredentialUpsertion) -> Result<UserCredential, (i16, &'static str)> {
     let refuse = |why| Err((codes::UNACCEPTABLE_CREDENTIAL, why));
     let Some(iterations) = u32::try_from(asked.iterations).ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)) else {
-        return refuse("from 4096 to 16384 iterations are taken");
+        return refuse("iterations must be from 4096 to 16384");
     };
     if asked.salt.is_empty() || asked.salt.len() > SALT_BYTES_MAX {
         return refuse("a salt has 1 to 128 bytes");
@@ -201,7 +201,7 @@ mod tests {
         want(&mut users, &text("u"), Some(Mechanism::ScramSha512), keep);
         assert_eq!(refused(&users), Err(codes::DUPLICATE_RESOURCE));
         want(&mut users, &text("u"), Some(Mechanism::ScramSha256), |_| Err(NOT_THERE));
-        assert_eq!(refused(&users), Err(codes::DUPLICATE_RESOURCE), "the first fault is told");
+        assert_eq!(refused(&users), Err(codes::DUPLICATE_RESOURCE), "the first error is reported");
         assert!(users[&text("v")].is_ok());
         let mut users = BTreeMap::new();
         want(&mut users, &text("u"), None, keep);

@@ -9,10 +9,10 @@
 #[non_exhaustive]
 pub enum WireError {
     /// A zero or negative frame length.
-    #[error("a frame of {0} bytes cannot be; is the other side speaking another protocol?")]
+    #[error("invalid frame length {0}; is the peer using another protocol?")]
     FrameLength(i32),
     /// A frame longer than this side accepts.
-    #[error("a frame of {claimed} bytes, at most {limit} are accepted; is the other side speaking another protocol?")]
+    #[error("frame of {claimed} bytes exceeds the limit of {limit}; is the peer using another protocol?")]
     FrameTooLarge {
         /// The declared length, in bytes.
         claimed: usize,
@@ -20,7 +20,7 @@ pub enum WireError {
         limit: usize,
     },
     /// The input ended within a value.
-    #[error("{what}: {wanted} bytes wanted at byte {at}, {left} left")]
+    #[error("{what}: truncated at byte {at}: {wanted} bytes needed, {left} left")]
     Short {
         /// The field being read.
         what: &'static str,
@@ -32,7 +32,7 @@ pub enum WireError {
         left: usize,
     },
     /// A length or a count below zero that does not mean null.
-    #[error("{what}: a length of {length} before byte {at} cannot be")]
+    #[error("{what}: invalid length {length} before byte {at}")]
     Length {
         /// The field being read.
         what: &'static str,
@@ -42,7 +42,7 @@ pub enum WireError {
         length: i32,
     },
     /// More elements than the bytes that are left can hold.
-    #[error("{what}: {count} elements of at least {least} bytes are announced before byte {at}, {left} bytes are left")]
+    #[error("{what}: {count} elements of at least {least} bytes declared before byte {at}, but only {left} bytes remain")]
     Count {
         /// The array.
         what: &'static str,
@@ -56,7 +56,7 @@ pub enum WireError {
         left: usize,
     },
     /// The arrays of a message together exceed the element limit.
-    #[error("{what}: more than {limit} elements in one message; ask for less at once")]
+    #[error("{what}: more than {limit} elements in one message; split the request")]
     Elements {
         /// The array that exceeded the limit.
         what: &'static str,
@@ -86,7 +86,7 @@ pub enum WireError {
         at: usize,
     },
     /// A known tagged field whose declared size does not match its value.
-    #[error("{what}: the value of tagged field {tag} ends {left} bytes before its size says")]
+    #[error("{what}: tagged field {tag} is {left} bytes shorter than its declared size")]
     Tag {
         /// The enclosing structure.
         what: &'static str,
@@ -96,7 +96,7 @@ pub enum WireError {
         left: usize,
     },
     /// An invalid presence marker of a nullable structure.
-    #[error("{what}: {found} at byte {at} says neither that it is null nor that it is there")]
+    #[error("{what}: invalid presence marker {found} at byte {at}")]
     Presence {
         /// The structure.
         what: &'static str,
@@ -106,13 +106,13 @@ pub enum WireError {
         found: i8,
     },
     /// An unknown API key.
-    #[error("API key {key} is not known here")]
+    #[error("unknown API key {key}")]
     Api {
         /// The API key.
         key: i16,
     },
     /// An unsupported API version.
-    #[error("version {version} of {name} is not known here, versions {min} to {max} are")]
+    #[error("unsupported version {version} of {name}; supported versions are {min} to {max}")]
     Version {
         /// Kafka's name of the API.
         name: &'static str,
@@ -124,7 +124,7 @@ pub enum WireError {
         max: i16,
     },
     /// A message with valid lengths that the generated decoder rejected.
-    #[error("version {version} of the API with key {key} does not parse: {why}")]
+    #[error("failed to decode request with API key {key}, version {version}: {why}")]
     Decode {
         /// The API key.
         key: i16,
@@ -134,7 +134,7 @@ pub enum WireError {
         why: String,
     },
     /// A response that cannot be encoded in the requested version.
-    #[error("an answer in version {version} of {name} cannot be encoded: {why}")]
+    #[error("failed to encode {name} response in version {version}: {why}")]
     Encode {
         /// Kafka's name of the API.
         name: &'static str,

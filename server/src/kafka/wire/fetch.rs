@@ -9,7 +9,7 @@
 //!               | tags from 12 |
 //!   forgotten:  | name to 12, id from 13 | array of i32 | tags from 12 |
 //!
-//!   answer:     | throttle ms i32 | error i16 from 7 | session i32 from 7 | topics | tags from 12: 0 where leaders live, from 16 |
+//!   response:   | throttle ms i32 | error i16 from 7 | session i32 from 7 | topics | tags from 12: 0 node endpoints, from 16 |
 //!   topic:      | name to 12, id from 13 | partitions | tags from 12 |
 //!   partition:  | index i32 | error i16 | high watermark i64 | last stable offset i64 | log start i64 from 5 |
 //!               | aborted, array or null of | producer i64 | first offset i64 | tags from 12 | | replica to read from i32 from 11 | records |

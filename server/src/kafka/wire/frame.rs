@@ -1,11 +1,11 @@
-//! Frames: a length, then a request or an answer.
+//! Frames: a length, then a request or a response.
 //!
 //! ```text
 //!   0     4
 //!   | len | header | body |
 //! ```
 //!
-//! `len` is an i32, big-endian, and counts what follows it. Answers get theirs from [`Writer::finish_frame`](super::Writer::finish_frame).
+//! `len` is an i32, big-endian, and counts what follows it. Responses get theirs from [`Writer::finish_frame`](super::Writer::finish_frame).
 
 use super::WireError;
 use bytes::{Buf, Bytes, BytesMut};

@@ -4,7 +4,7 @@
 //!   request:  | key i16 | version i16 | correlation i32 | client id, a legacy nullable string | tagged fields |
 //!                                               version 0 ends here                version 1 ends here   version 2
 //!
-//!   answer:   | correlation i32 | tagged fields |
+//!   response: | correlation i32 | tagged fields |
 //!                        version 0 ends here      version 1
 //! ```
 //!

@@ -79,7 +79,7 @@ impl<T: Element> Table<T> {
         let (mut at, version) = (self.at.clone(), self.version);
         (0..self.count).map(move |_| {
             let element = at.as_mut().map(|r| T::read(r, version));
-            element.and_then(Result::ok).expect("the same bytes were read when the table was, and gave an element")
+            element.and_then(Result::ok).expect("the elements were validated when the table was read")
         })
     }
 }

@@ -86,12 +86,12 @@ pub(crate) fn records() -> impl Strategy<Value = Bytes> {
 
 /// Calls `read` with mutations of the valid `body`. Truncations must be rejected, and no mutation may panic.
 pub(crate) fn nearly<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T, WireError>) {
-    assert!(read(body.clone()).is_ok(), "the body is not sound");
+    assert!(read(body.clone()).is_ok(), "the original body is invalid");
     for n in 0..body.len() {
         assert!(read(body.slice(..n)).is_err(), "{n} of {} bytes were read", body.len());
     }
     let longer = Bytes::from([body, &[0, 7, 0xff][..]].concat());
-    assert!(read(longer).is_ok(), "what follows is ignored");
+    assert!(read(longer).is_ok(), "trailing bytes are ignored");
     let over = |at: usize, bytes: &[u8]| {
         let mut changed = body.to_vec();
         let end = body.len().min(at + bytes.len());

@@ -43,7 +43,7 @@ impl Writer {
     #[must_use]
     pub fn finish_frame(self) -> Vec<Bytes> {
         let bytes = self.len() - LENGTH_BYTES;
-        let length = i32::try_from(bytes).expect("answers are bounded far below 2 GiB by whoever fills them");
+        let length = i32::try_from(bytes).expect("callers bound responses far below 2 GiB");
         let mut pieces = self;
         let head = pieces.first.as_mut().unwrap_or(&mut pieces.open);
         head[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -156,14 +156,14 @@ impl Writer {
 
     fn compact(&mut self, length: Option<usize>) {
         let n = length.map_or(0, |n| n + 1);
-        self.uvarint(u32::try_from(n).expect("answers are bounded far below 4 GiB by whoever fills them"));
+        self.uvarint(u32::try_from(n).expect("callers bound responses far below 4 GiB"));
     }
 
     fn length(&mut self, length: Option<usize>) {
         if self.flexible {
             return self.compact(length);
         }
-        let n = length.map_or(-1, |n| i32::try_from(n).expect("answers are bounded far below 2 GiB by whoever fills them"));
+        let n = length.map_or(-1, |n| i32::try_from(n).expect("callers bound responses far below 2 GiB"));
         self.i32(n);
     }
 
@@ -266,12 +266,12 @@ impl Tags {
         if value == default {
             return;
         }
-        assert!(self.last.is_none_or(|last| last < tag), "tagged field {tag} is put after {:?}: they go by their numbers", self.last);
+        assert!(self.last.is_none_or(|last| last < tag), "tagged field {tag} written after {:?}: tags must be ascending", self.last);
         let mut field = Writer::new(true);
         write(&mut field, value);
         (self.count, self.last) = (self.count + 1, Some(tag));
         self.fields.uvarint(tag);
-        self.fields.uvarint(u32::try_from(field.open.len()).expect("answers are bounded far below 4 GiB by whoever fills them"));
+        self.fields.uvarint(u32::try_from(field.open.len()).expect("callers bound responses far below 4 GiB"));
         self.fields.open.put_slice(&field.open);
     }
 }

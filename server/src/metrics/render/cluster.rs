@@ -11,43 +11,43 @@ type Part<T> = (&'static str, &'static str, fn(&T) -> u64);
 impl Cores {
     pub(super) fn replicas(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let list: [Column; 10] = [
-            ("learning", "1 while the node does not know what its cluster knows", |c| u64::from(c.cluster.learning)),
-            ("clock_error_milliseconds", "By how much the clock of the node differs from the median of all nodes", |c| {
+            ("learning", "1 while the node is catching up on cluster metadata", |c| u64::from(c.cluster.learning)),
+            ("clock_error_milliseconds", "Difference between the node's clock and the median of all nodes", |c| {
                 c.cluster.clock_error_ms
             }),
-            ("clock_uncertain", "1 while nothing is deleted by its age, since the nodes do not agree on the time", |c| {
+            ("clock_uncertain", "1 while time-based deletion is suspended because the nodes' clocks disagree", |c| {
                 u64::from(c.cluster.clock_uncertain)
             }),
-            ("catalog_partitions", "Partitions of all topics, wherever they live; told by core 0 alone", |c| c.cluster.known),
-            ("partitions_led", "Partitions that the core answers for", |c| c.cluster.led),
-            ("partitions_under_replicated", "Of those, partitions of which a replica is missing, silent or far behind", |c| {
+            ("catalog_partitions", "Partitions in the cluster; reported only by core 0", |c| c.cluster.known),
+            ("partitions_led", "Partitions led by the core", |c| c.cluster.led),
+            ("partitions_under_replicated", "Led partitions with a missing, unresponsive or lagging replica", |c| {
                 c.cluster.under_replicated
             }),
-            ("replicas", "Replicas that take part here", |c| c.cluster.census.replicas),
-            ("replicas_resting", "Replicas that rest, nothing having been asked of them for a while", |c| c.cluster.census.resting),
-            ("replicas_leaderless", "Replicas that know no leader of their partition", |c| c.cluster.census.leaderless),
-            ("replicas_broken", "Replicas that take no part any more until they are repaired", |c| c.cluster.census.broken),
+            ("replicas", "Replicas on the core", |c| c.cluster.census.replicas),
+            ("replicas_resting", "Replicas that are quiescent because their partition is idle", |c| c.cluster.census.resting),
+            ("replicas_leaderless", "Replicas without a known leader", |c| c.cluster.census.leaderless),
+            ("replicas_broken", "Failed replicas, offline until they are repaired", |c| c.cluster.census.broken),
         ];
         for (name, help, of) in list {
             self.per_core(e, name, help, MetricType::Gauge, of, gauge)?;
         }
         let list: [Column; 16] = [
-            ("elections", "Leaders that replicas here have come to know or have become", |c| c.cluster.counters.elections),
-            ("member_changes", "Changes of members that replicas here have carried out", |c| c.cluster.counters.changes),
-            ("replica_messages", "Messages that replicas here had for others", |c| c.cluster.counters.messages),
-            ("replica_rests", "Partitions led here that came to rest", |c| c.cluster.counters.rests),
-            ("replica_wakings", "Replicas woken since their leader's node was silent or had started again", |c| c.cluster.counters.woken),
-            ("lease_reads", "Reads that leaders here have answered by their lease, asking nobody", |c| c.cluster.counters.lease_reads),
-            ("replica_restarts", "Replicas that began anew since their log had no room", |c| c.cluster.counters.begun_anew),
-            ("replica_entries_refused", "Entries of leaders that were not taken for want of room", |c| c.cluster.counters.refused),
-            ("replica_catch_up_reads", "Reads of segments for replicas that are behind", |c| c.cluster.counters.lag_reads),
-            ("replica_catch_up_gone", "Of those, reads of what was there no longer", |c| c.cluster.counters.lag_gone),
-            ("snapshots_offered", "Snapshots offered to replicas elsewhere", |c| c.cluster.counters.snapshots_offered),
-            ("snapshots_installed", "Snapshots that took the place of what a replica here had", |c| c.cluster.counters.snapshots_installed),
-            ("snapshots_failed", "Snapshots of which nothing came, here or elsewhere", |c| c.cluster.counters.snapshots_failed),
-            ("snapshot_pieces", "Pieces of snapshots sent", |c| c.cluster.counters.snapshot_pieces),
+            ("elections", "Leader changes observed by the core's replicas", |c| c.cluster.counters.elections),
+            ("member_changes", "Membership changes applied by the core's replicas", |c| c.cluster.counters.changes),
+            ("replica_messages", "Outgoing Raft messages", |c| c.cluster.counters.messages),
+            ("replica_rests", "Times that a partition led by the core quiesced", |c| c.cluster.counters.rests),
+            ("replica_wakings", "Quiescent replicas woken because the leader's node was unresponsive or restarted", |c| c.cluster.counters.woken),
+            ("lease_reads", "Reads served under a leader lease, without contacting other replicas", |c| c.cluster.counters.lease_reads),
+            ("replica_restarts", "Replicas restarted because their log was out of space", |c| c.cluster.counters.begun_anew),
+            ("replica_entries_refused", "Entries from leaders rejected for lack of space", |c| c.cluster.counters.refused),
+            ("replica_catch_up_reads", "Segment reads for lagging replicas", |c| c.cluster.counters.lag_reads),
+            ("replica_catch_up_gone", "Catch-up reads of entries that were already deleted", |c| c.cluster.counters.lag_gone),
+            ("snapshots_offered", "Snapshots offered to other replicas", |c| c.cluster.counters.snapshots_offered),
+            ("snapshots_installed", "Snapshots installed by the core's replicas", |c| c.cluster.counters.snapshots_installed),
+            ("snapshots_failed", "Failed snapshot transfers, incoming or outgoing", |c| c.cluster.counters.snapshots_failed),
+            ("snapshot_pieces", "Snapshot chunks sent", |c| c.cluster.counters.snapshot_pieces),
             ("snapshot_sent_bytes", "Bytes of snapshots sent", |c| c.cluster.counters.snapshot_bytes),
-            ("snapshot_pieces_repeated", "Pieces of snapshots asked for again, since no answer came", |c| {
+            ("snapshot_pieces_repeated", "Snapshot chunks requested again after a timeout", |c| {
                 c.cluster.counters.snapshots_resumed
             }),
         ];
@@ -56,21 +56,21 @@ impl Cores {
 
     pub(super) fn peers(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let list: [Part<PeerSnapshot>; 4] = [
-            ("peer_heard", "1 while another node is heard from", |p| u64::from(p.heard)),
+            ("peer_heard", "1 while messages are being received from the peer", |p| u64::from(p.heard)),
             ("peer_connections", "Connections to another node", |p| p.connections),
-            ("peer_queue_messages", "Messages of replicas that wait to be sent to another node", |p| p.waiting_messages),
-            ("peer_queue_bytes", "Bytes of those", |p| p.waiting_bytes),
+            ("peer_queue_messages", "Raft messages queued for the peer", |p| p.waiting_messages),
+            ("peer_queue_bytes", "Bytes of Raft messages queued for the peer", |p| p.waiting_bytes),
         ];
         list.iter().try_for_each(|(name, help, of)| family(e, name, help, MetricType::Gauge, self.each_peer(*of), gauge))
     }
 
     pub(super) fn led(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let list: [Part<LedSnapshot>; 3] = [
-            ("topic_partitions_led", "Partitions of a topic that a core answers for", |t| t.led),
-            ("topic_partitions_under_replicated", "Of those, partitions of which a replica is missing, silent or far behind", |t| {
+            ("topic_partitions_led", "Partitions of a topic led by the core", |t| t.led),
+            ("topic_partitions_under_replicated", "Led partitions of a topic with a missing, unresponsive or lagging replica", |t| {
                 t.under_replicated
             }),
-            ("topic_replica_lag_entries", "Entries that the slowest of their replicas lacks", |t| t.lag_entries_max),
+            ("topic_replica_lag_entries", "Lag of the slowest replica of a topic's led partitions, in entries", |t| t.lag_entries_max),
         ];
         list.iter().try_for_each(|(name, help, of)| family(e, name, help, MetricType::Gauge, self.each_led(*of), gauge))
     }

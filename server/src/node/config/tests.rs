@@ -31,11 +31,11 @@ fn memory_plan_leaves_a_reserve() {
             let memory = memory.max(MEMORY_PER_CORE_MIN * cores);
             let all = plan.tail * homes + plan.total(0) * cores;
             assert!(all <= memory / 32 * 28 && all >= memory / 32 * 26, "{all} of {memory} for {cores} cores: {plan:?}");
-            assert!(plan.arriving - plan.frame_bytes_max() >= plan.frame_bytes_max(), "a frame fits into the pool and into the lane");
+            assert!(plan.arriving - plan.frame_bytes_max() >= plan.frame_bytes_max(), "a frame fits in both the pool and the overflow reserve");
             assert!(plan.frame_bytes_max() > 2 * millpond_runtime::limits::BATCH_BYTES_MAX);
             assert!(plan.fetch_bytes_max() * 8 <= plan.leaving);
             for home in 0..homes as u16 {
-                config(memory).log_config(home, cores, homes).check().expect("a log of it can be opened");
+                config(memory).log_config(home, cores, homes).check().expect("the log config is valid");
             }
         }
     }

@@ -84,20 +84,20 @@ mod tests {
         assert!(Refused::<()>::Ok(Err(fenced())).is_from_memory());
         assert!(!Refused::<()>::Ok(Err(classic::Refused::Rebalance)).is_from_memory());
         assert!(!Refused::<()>::Ok(Ok(())).is_from_memory());
-        assert!(Refused::Ok(Ok(vec![Ok(()), Err(fenced())])).is_from_memory(), "one of those that leave");
+        assert!(Refused::Ok(Ok(vec![Ok(()), Err(fenced())])).is_from_memory(), "one of the leaving members is fenced");
         let within: Refused<Result<CommitOffsetsReply, TransactionRefusal>> = Ok(Ok(Err(TransactionRefusal::Fenced)));
         assert!(within.is_from_memory());
         let who: Who = (1, 0);
         assert!(
             Result::<_, Failure>::Ok(Result::<_, TransactionRefusal>::Ok(Step::Is(who))).is_from_memory(),
-            "an end that is asked for again"
+            "a repeated end request"
         );
-        assert!(Result::<_, Failure>::Ok(BTreeSet::<String>::new()).is_from_memory(), "positions that are not known are deleted already");
+        assert!(Result::<_, Failure>::Ok(BTreeSet::<String>::new()).is_from_memory(), "deleting unknown offsets writes nothing");
         let kept = CommitOffsetsReply::default();
         let refused = CommitOffsetsReply { failures: vec![CommitFailure::default()] };
         assert_eq!([kept.is_from_memory(), refused.is_from_memory()], [false, true]);
         assert!(Result::<Done, _>::Err(Failure::new(Code::UnknownGroup, "", "")).is_from_memory());
-        assert!(!Result::<Done, _>::Err(not_owner(None)).is_from_memory(), "that says it already");
+        assert!(!Result::<Done, _>::Err(not_owner(None)).is_from_memory(), "NotOwner needs no leadership check");
         assert!(Result::<_, Failure>::Ok(Option::<DescribedTransaction>::None).is_from_memory());
     }
 }

@@ -170,7 +170,7 @@ impl<R: Rt> Core<R> {
             // The request that wrote the assignment may have been cancelled before applying it.
             self.apply_until(held, here.state()?.high_watermark);
             for gone in held.coordinator.borrow_mut().tick(self.now_ms(), group) {
-                tracing::info!(consumer_group = gone.group, member = gone.member, "a member did not come into the next generation");
+                tracing::info!(consumer_group = gone.group, member = gone.member, "removed group member: rebalance timed out");
             }
         }
     }

@@ -63,7 +63,7 @@ impl<R: Rt> Core<R> {
         let Ok(here) = self.offsets(partition) else { return };
         held.coordinator.borrow_mut().note_departures();
         if let Err(failure) = held.coordinator.borrow_mut().write_changed(|records| self.put(&here, held, records)) {
-            tracing::debug!(partition, failure = failure.message, "what has changed in groups stays unwritten for now");
+            tracing::debug!(partition, failure = failure.message, "failed to write group changes, will retry");
         }
     }
 }

@@ -29,14 +29,14 @@ fn commit(offset: u64) -> CommitOffsets {
 }
 
 async fn committed(core: &Node) -> Option<u64> {
-    let reply = core.fetch_offsets(FetchOffsets { group: "g".into(), partitions: Vec::new() }).await.expect("told");
+    let reply = core.fetch_offsets(FetchOffsets { group: "g".into(), partitions: Vec::new() }).await.expect("fetched");
     reply.positions.first().map(|p| p.offset)
 }
 
 fn run<F: Future<Output = ()> + 'static>(seed: u64, test: impl FnOnce(Node) -> F + 'static) {
     let sim = Sim::new(seed);
     let done = sim.block_on(NODE, |rt| async move { test(core(rt).await.expect("a first start")).await });
-    done.expect("it runs to its end");
+    done.expect("the simulation completes");
 }
 
 /// An offset fetch must not return the previous offset while a newer commit is appended but not yet synced.
@@ -46,7 +46,7 @@ fn offset_fetch_waits_for_in_flight_commits() {
         run(seed, |core| async move {
             create(&core).await;
             core.commit_offsets(commit(15)).await.expect("kept");
-            let (here, log) = (Rc::clone(&core), core.logs.values().next().expect("one home").clone());
+            let (here, log) = (Rc::clone(&core), core.logs.values().next().expect("one log directory").clone());
             let before = log.state(core.offsets(0).expect("here").group).expect("there").end_offset;
             core.rt.spawn("committer", Share::Serve, async move {
                 here.commit_offsets(commit(401)).await.expect("kept");
@@ -81,7 +81,7 @@ fn native_membership_is_lost_on_restart() {
             core.commit_offsets(member(epoch, 15)).await.expect("kept");
             epoch
         });
-        let before = before.expect("it runs to its end");
+        let before = before.expect("the simulation completes");
         sim.crash(NODE);
         sim.restart(NODE);
         let after = sim.block_on(NODE, move |rt| async move {
@@ -90,12 +90,12 @@ fn native_membership_is_lost_on_restart() {
             assert_eq!(unknown.code(), Code::UnknownMember);
             let epoch = core.heartbeat("host".into(), beat(0)).await.expect("joined again").member_epoch;
             assert_eq!(committed(&core).await, Some(15));
-            let late = core.commit_offsets(member(before, 401)).await.expect_err("of the membership before");
+            let late = core.commit_offsets(member(before, 401)).await.expect_err("the old member epoch is fenced");
             assert_eq!(late.code(), Code::FencedMember);
             core.commit_offsets(member(epoch, 16)).await.expect("kept");
             assert_eq!(committed(&core).await, Some(16));
         });
-        after.expect("it runs to its end");
+        after.expect("the simulation completes");
     });
 }
 
@@ -111,7 +111,7 @@ fn offset_of_recreated_topic_survives_tombstones() {
             core.commit_offsets(commit(7)).await.expect("kept");
             assert_eq!(committed(&core).await, Some(7));
             core.rt.sleep(3 * EXPIRE_EVERY).await;
-            assert_eq!(committed(&core).await, Some(7), "kept for good");
+            assert_eq!(committed(&core).await, Some(7), "the offset is still committed");
         });
     });
 }
@@ -151,14 +151,14 @@ fn only_hanging_transactions_can_be_force_aborted() {
             assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Ok(()));
             let after = here.producer(900).expect("it serves").expect("known");
             assert_eq!((after.open, after.ended, aborted()), (None, 1, 1));
-            assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Err(Refusal::Concurrent), "it was another one");
+            assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Err(Refusal::Concurrent), "the producer state has changed");
 
             // A producer whose coordinator does not know about this partition.
             let (id, epoch) = core.init_transactions("a".into(), 60_000, None).await.expect("it serves").expect("begun");
             assert_eq!(epoch, 0);
             let seen = append(&core, id, 0).await;
             let later = append(&core, id, 1).await;
-            assert_eq!(core.give_up_hanging(&part, id, seen).await.expect("it serves"), Err(Refusal::Concurrent), "it has gone on");
+            assert_eq!(core.give_up_hanging(&part, id, seen).await.expect("it serves"), Err(Refusal::Concurrent), "the producer has advanced");
             assert_eq!(core.give_up_hanging(&part, id, later).await.expect("it serves"), Ok(()));
             assert_eq!(aborted(), 2);
 
@@ -218,7 +218,7 @@ fn kip848_membership_survives_restart() {
             core.commit_group(speaker(joined.epoch), at(15), None).await.expect("it serves").expect("kept");
             joined
         });
-        let before = before.expect("it runs to its end");
+        let before = before.expect("the simulation completes");
         assert_eq!(before.assigned.as_ref().map(std::collections::BTreeSet::len), Some(1));
         sim.crash(NODE);
         sim.restart(NODE);
@@ -235,6 +235,6 @@ fn kip848_membership_survives_restart() {
             core.beat_consumer(leaves).await.expect("it serves").expect("it has left");
             assert_eq!(core.described_consumer("g".into()).await.expect("it serves"), None);
         });
-        after.expect("it runs to its end");
+        after.expect("the simulation completes");
     });
 }

@@ -167,7 +167,7 @@ impl<R: Rt> Core<R> {
         let ended = self.at_partitions(asked.iter().map(|part| (&*part.topic, part.partition, ())), end).await;
         for (part, ended) in asked.into_iter().zip(ended) {
             if let Err(failure) = ended {
-                tracing::debug!(%part, producer_id, failure = failure.message, "a transaction is to be ended here again");
+                tracing::debug!(%part, producer_id, failure = failure.message, "failed to write transaction marker, will retry");
                 left.insert(part);
             }
         }
@@ -178,7 +178,7 @@ impl<R: Rt> Core<R> {
                 core.end_in_group(&held, partition, &name, producer_id, number, commit).await
             });
             if let Err(failure) = ended.await {
-                tracing::debug!(group, producer_id, failure = failure.message, "a transaction is to be ended in a group again");
+                tracing::debug!(group, producer_id, failure = failure.message, "failed to end transaction in group, will retry");
                 left.groups.push(group);
             }
         }
@@ -300,7 +300,7 @@ impl<R: Rt> Core<R> {
             match self.ask_node(node, Kind::EndTransaction, &request).await {
                 Ok(left) => left,
                 Err(failure) => {
-                    tracing::debug!(node = node.0, failure = failure.message, "a transaction is to be ended there again");
+                    tracing::debug!(node = node.0, failure = failure.message, "failed to end transaction on peer, will retry");
                     EndTransactionReply { partitions: request.partitions, groups: request.groups }
                 }
             }
@@ -331,7 +331,7 @@ impl<R: Rt> Core<R> {
         let end = move |partition: Rc<Partition<R>>, ()| async move { partition.give_up_hanging(producer_id, seen, number).await };
         let ended = self.at_partitions([(&*part.topic, part.partition, ())], end).await.pop();
         let is_ended = ended.unwrap_or_else(|| Err(not_owner(None)))?;
-        tracing::info!(%part, producer_id, number, is_ended, "a transaction that hangs is given up");
+        tracing::info!(%part, producer_id, number, is_ended, "aborting hanging transaction");
         Ok(if is_ended { Ok(()) } else { Err(Refusal::Concurrent) })
     }
 
@@ -359,7 +359,7 @@ impl<R: Rt> Core<R> {
             }
             silent.retain(|coordinator| !reply.coordinators.contains(coordinator));
             if let Some(coordinator) = silent.first() {
-                let message = format!("the coordinator of {OFFSETS}-{coordinator} cannot be asked just now");
+                let message = format!("the coordinator of {OFFSETS}-{coordinator} is unavailable");
                 return Err(Failure::new(Code::Unavailable, message, "retry").retry_after(100));
             }
         }
@@ -389,7 +389,7 @@ impl<R: Rt> Core<R> {
                 Ok(Ok(number)) => reply.number = reply.number.max(number.unwrap_or(0)),
                 Ok(Err(refusal)) => reply.refusal = refusal.into(),
                 Err(failure) => {
-                    tracing::debug!(coordinator, failure = failure.message, "transactions of a producer cannot be asked for");
+                    tracing::debug!(coordinator, failure = failure.message, "failed to query a producer's transactions");
                     continue;
                 }
             }
@@ -435,8 +435,8 @@ impl<R: Rt> Core<R> {
         let mut every = Vec::new();
         for core in self.core_ids() {
             let here = self.at(core, |core| async move {
-                let held: Vec<Held> = core.coordinators.borrow().values().cloned().collect();
-                held.iter().flat_map(|seat| seat.coordinator.borrow().all_transactions()).collect::<Vec<_>>()
+                let handles: Vec<Held> = core.coordinators.borrow().values().cloned().collect();
+                handles.iter().flat_map(|seat| seat.coordinator.borrow().all_transactions()).collect::<Vec<_>>()
             });
             every.extend(here.await?);
         }

@@ -20,7 +20,7 @@ fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Node) -> F + 'static)
         core.change(Change::Create(create)).await.expect("created");
         test(core).await;
     });
-    done.expect("it runs to its end");
+    done.expect("the simulation completes");
 }
 
 fn partition(core: &Node) -> Rc<Partition<SimRt>> {

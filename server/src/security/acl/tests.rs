@@ -7,7 +7,7 @@ fn acl(resource: ResourceType, name: &str, pattern: Pattern, principal: &str, op
 
 fn of(acls: impl IntoIterator<Item = Acl>) -> Acls {
     let mut all = Acls::default();
-    acls.into_iter().for_each(|acl| all.insert(acl.checked().expect("sound")));
+    acls.into_iter().for_each(|acl| all.insert(acl.checked().expect("valid ACL")));
     all.check();
     all
 }
@@ -26,11 +26,11 @@ fn default_is_deny_and_deny_overrides_allow() {
         acl(Group, "*", Literal, "User:*", Read, Allow),
     ]);
     let may = |user: &str, operation, resource, name: &str| acls.allows(&format!("User:{user}"), "10.0.0.1", operation, resource, name);
-    assert!(may("ann", Read, Topic, "orders") && may("ann", Describe, Topic, "orders"), "who reads may look");
+    assert!(may("ann", Read, Topic, "orders") && may("ann", Describe, Topic, "orders"), "Read implies Describe");
     assert!(!may("ann", Write, Topic, "orders") && !may("ann", Read, Topic, "orders2") && !may("ann", DescribeConfigs, Topic, "orders"));
     assert!(may("bob", Write, Topic, "orders") && may("bob", Delete, Topic, "order") && !may("bob", Write, Topic, "orde"));
     assert!(!may("bob", Read, Topic, "orders-secret") && may("bob", Write, Topic, "orders-secret"));
-    assert!(may("bob", Describe, Topic, "orders-secret"), "who may not read may look");
+    assert!(may("bob", Describe, Topic, "orders-secret"), "denying Read does not deny Describe");
     assert!(may("eve", Read, Group, "any") && !may("eve", Delete, Group, "any") && !may("eve", Read, Topic, "any"));
     assert!(!Acls::default().allows("User:ann", "10.0.0.1", Read, Topic, "t"));
 }
@@ -65,9 +65,9 @@ fn allows_some_accounts_for_deny_rules() {
         !some(&[&let_one, &deny("ab", Literal)]) && !some(&[&let_one, &deny("a", Prefixed)]) && !some(&[&let_one, &deny("*", Literal)])
     );
     assert!(some(&[&let_one, &deny("abc", Prefixed)]) && some(&[&let_one, &deny("b", Literal)]));
-    assert!(some(&[&let_some, &deny("ab", Literal)]), "abc is left");
+    assert!(some(&[&let_some, &deny("ab", Literal)]), "abc is still allowed");
     assert!(!some(&[&let_some, &deny("ab", Prefixed)]) && !some(&[&let_some, &deny("*", Literal)]));
-    assert!(some(&[&acl(Topic, "*", Literal, "User:ann", Write, Allow), &deny("*", Prefixed)]), "a is left");
+    assert!(some(&[&acl(Topic, "*", Literal, "User:ann", Write, Allow), &deny("*", Prefixed)]), "a is still allowed");
 }
 
 #[test]

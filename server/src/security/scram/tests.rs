@@ -16,7 +16,7 @@ fn prove(mechanism: Mechanism, first_bare: &str, server_first: &str, password: &
 
 /// Like `prove`, with `again` prepended to the nonce.
 fn prove_again(mechanism: Mechanism, first_bare: &str, server_first: &str, password: &[u8], header: &str, again: &str) -> (String, String) {
-    let part = |name: &str| server_first.split(',').find_map(|part| part.strip_prefix(name)).expect("it is there");
+    let part = |name: &str| server_first.split(',').find_map(|part| part.strip_prefix(name)).expect("attribute is present");
     let (nonce, salt, iterations) = (part("r="), base64::decode(part("s=")).expect("base64"), part("i=").parse().expect("a number"));
     let mut salted = vec![0; mechanism.key_bytes()];
     let algorithm = match mechanism {
@@ -41,7 +41,7 @@ fn exchange(mechanism: Mechanism, header: &str, name: &str, known: Option<&Crede
     let answer = String::from_utf8(answer).expect("text");
     let (proof, expected) = prove(mechanism, &bare, &answer, password, header);
     let (user, shown) = scram.finish(proof.as_bytes())?;
-    assert_eq!(String::from_utf8(shown).expect("text"), expected, "the server shows that it knows the user");
+    assert_eq!(String::from_utf8(shown).expect("text"), expected, "the server signature is valid");
     Ok(user)
 }
 
@@ -51,7 +51,7 @@ fn repeated_client_nonce_is_accepted() {
     let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", MANY);
     for (again, is_taken) in [("", true), ("theirs", true), ("theirstheirs", false), ("others", false)] {
         let begun = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", &nonce(), &strangers(), |_| Some(credential.clone()));
-        let (scram, answer) = begun.expect("it begins");
+        let (scram, answer) = begun.expect("valid client-first message");
         let answer = String::from_utf8(answer).expect("text");
         let (proof, _) = prove_again(Mechanism::ScramSha256, "n=user,r=theirs", &answer, b"secret", "n,,", again);
         assert_eq!(scram.finish(proof.as_bytes()).is_ok(), is_taken, "{again}");
@@ -66,7 +66,7 @@ fn rfc_7677_test_vector() {
     let credential = Credential::of_salted(Mechanism::ScramSha256, &salted, salt, MANY.get());
     let find = |user: &str| (user == "user").then(|| credential.clone());
     let (first, ours) = (b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO", "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0");
-    let (scram, answer) = Scram::begin(Mechanism::ScramSha256, first, ours, &strangers(), find).expect("it begins");
+    let (scram, answer) = Scram::begin(Mechanism::ScramSha256, first, ours, &strangers(), find).expect("valid client-first message");
     assert_eq!(
         String::from_utf8(answer).expect("text"),
         "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
@@ -86,7 +86,7 @@ fn both_mechanisms_accept_only_the_correct_password() {
         let with = |header: &str, name: &str, password: &[u8]| exchange(mechanism, header, name, Some(&credential), password);
         assert_eq!(with("n,,", "ann", b"secret").as_deref(), Ok("ann"));
         assert_eq!(with("y,,", "ann", b"secret").as_deref(), Ok("ann"));
-        assert_eq!(with("n,a=ann,", "ann", b"secret").as_deref(), Ok("ann"), "who acts for herself says so");
+        assert_eq!(with("n,a=ann,", "ann", b"secret").as_deref(), Ok("ann"), "the authorization id may equal the user name");
         assert_eq!(with("n,,", "a=2Cb=3Dc", b"secret").as_deref(), Ok("a,b=c"));
         assert_eq!(with("n,,", "ann", b"secre"), Err(Refused::Wrong));
         assert_eq!(with("n,a=bob,", "ann", b"secret"), Err(Refused::OtherUser));
@@ -100,7 +100,7 @@ fn both_mechanisms_accept_only_the_correct_password() {
 fn unknown_user_is_not_revealed() {
     let ask = |name: &str| {
         let first = format!("n,,n={name},r=theirs");
-        let (_, answer) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &strangers(), |_| None).expect("it begins");
+        let (_, answer) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &strangers(), |_| None).expect("valid client-first message");
         String::from_utf8(answer).expect("text")
     };
     let answer = ask("nobody");
@@ -111,7 +111,7 @@ fn unknown_user_is_not_revealed() {
     let among: Vec<u32> = ["a", "b", "c", "d", "e", "f"]
         .map(|name| strangers().among([4_096, 8_192].into_iter()).credential(Mechanism::ScramSha512, name).iterations)
         .into();
-    assert!(among.contains(&4_096) && among.contains(&8_192), "as users have them: {among:?}");
+    assert!(among.contains(&4_096) && among.contains(&8_192), "iteration counts follow those of real users: {among:?}");
     let made_up = strangers().credential(Mechanism::ScramSha512, "nobody");
     assert_eq!((real.salt.len(), real.stored_key.len()), (made_up.salt.len(), made_up.stored_key.len()));
     assert_eq!(made_up.fault(Mechanism::ScramSha512), None);
@@ -120,7 +120,7 @@ fn unknown_user_is_not_revealed() {
 #[test]
 fn invalid_client_first_messages_are_rejected() {
     let ask = |first: &str| Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &strangers(), |_| None).map(drop);
-    assert_eq!(ask("n,,n=user,r=nonce,whatever=x"), Ok(()), "an extension that may be left out");
+    assert_eq!(ask("n,,n=user,r=nonce,whatever=x"), Ok(()), "optional extensions are ignored");
     assert_eq!(ask("n,,n=user,r=nonce,tokenauth=true"), Err(Refused::Unsupported("a delegation token")));
     assert_eq!(ask("n,,m=x,n=user,r=nonce"), Err(Refused::Unsupported("a mandatory extension")));
     let long = "x".repeat(USER_BYTES_MAX + 1);
@@ -158,7 +158,7 @@ fn invalid_client_final_messages_are_rejected() {
     let say = |change: &dyn Fn(String) -> String| {
         let first = format!("n,,{bare}");
         let find = |_: &str| Some(credential.clone());
-        let (scram, answer) = Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &strangers(), find).expect("it begins");
+        let (scram, answer) = Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &strangers(), find).expect("valid client-first message");
         let (last, _) = prove(Mechanism::ScramSha256, bare, &String::from_utf8(answer).expect("text"), b"secret", "n,,");
         scram.finish(change(last).as_bytes()).map(drop)
     };
@@ -176,7 +176,7 @@ fn invalid_client_final_messages_are_rejected() {
     ] {
         assert!(matches!(say(&change), Err(Refused::Malformed(_))), "{}", change("c=biws,r=theirsours,p=...".into()));
     }
-    assert_eq!(say(&|last| last.replace(",p=", ",x=y,p=")), Err(Refused::Wrong), "what was not signed");
+    assert_eq!(say(&|last| last.replace(",p=", ",x=y,p=")), Err(Refused::Wrong), "the extension was not signed");
     assert_eq!(say(&|last| last.replace(",p=", ",m=y,p=")), Err(Refused::Unsupported("a mandatory extension")));
 }
 

@@ -52,15 +52,15 @@ impl Raw {
     pub(crate) fn answer(&mut self) -> Option<Vec<u8>> {
         let mut len = [0; 4];
         match self.0.read_exact(&mut len) {
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => panic!("neither an answer nor an end"),
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => panic!("timed out waiting for a response or a close"),
             Err(_) => return None,
             Ok(()) => {}
         }
         let len = u32::from_be_bytes(len) as usize;
-        assert!((4..ANSWER_BYTES_MAX).contains(&len), "an answer of {len} bytes");
+        assert!((4..ANSWER_BYTES_MAX).contains(&len), "invalid response length {len}");
         let mut answer = vec![0; len];
         self.0.read_exact(&mut answer).ok()?;
-        assert_eq!(answer[..4], NUMBER.to_be_bytes(), "the number of another request");
+        assert_eq!(answer[..4], NUMBER.to_be_bytes(), "wrong correlation ID");
         Some(answer.split_off(4))
     }
 
@@ -91,7 +91,7 @@ impl Raw {
 fn whole(buf: &mut Vec<u8>) -> usize {
     let mut answers = 0;
     while let Some(len) = buf.first_chunk::<4>().map(|len| u32::from_be_bytes(*len) as usize) {
-        assert!((4..ANSWER_BYTES_MAX).contains(&len), "an answer of {len} bytes");
+        assert!((4..ANSWER_BYTES_MAX).contains(&len), "invalid response length {len}");
         if buf.len() < 4 + len {
             return answers;
         }

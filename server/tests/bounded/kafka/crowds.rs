@@ -28,7 +28,7 @@ fn five_thousand_connections_that_send_one_byte_do_no_harm() {
     crowd.push(PUSH);
     let before = Instant::now();
     honest.round(&node);
-    assert!(before.elapsed() < SERVED_WITHIN, "others are served as ever");
+    assert!(before.elapsed() < SERVED_WITHIN, "other clients are still served");
     println!("{} with {CONNECTIONS} connections of one byte, {} before serving", node.resident(), node.base());
     // Connections without a complete request time out.
     crowd.await_end();

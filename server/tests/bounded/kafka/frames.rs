@@ -99,7 +99,7 @@ fn malformed_requests_do_not_affect_other_clients() {
             honest.round(&node);
         }
     }
-    println!("{thrown} connections with broken requests, of {} that are sound", all.len());
+    println!("{thrown} connections with malformed requests, derived from {} valid ones", all.len());
     honest.check_all();
     node.check_memory();
 }

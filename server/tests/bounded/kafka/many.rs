@@ -63,7 +63,7 @@ const ALL: &[Many] = &[
     many("topics without partitions to list offsets of", (2, 6), &[0; 5], &[2, b'n', 1, 0], &[0]),
     legacy("topics to describe", (3, 1), &[], &[0, 1, b'n'], &[]),
     many("topics without partitions to commit for", (8, 8), &[2, b'g', 0xff, 0xff, 0xff, 0xff, 1, 0], &[2, b'n', 1, 0], &[0]),
-    many("groups whose positions are asked for", (9, 8), &[], &[2, b'g', 0, 0], &[0, 0]),
+    many("groups to fetch committed offsets of", (9, 8), &[], &[2, b'g', 0, 0], &[0, 0]),
     many("keys of coordinators", (10, 4), &[0], &[2, b'k'], &[0]),
     many(
         "protocols of a member",
@@ -93,11 +93,11 @@ const ALL: &[Many] = &[
     many("transactions to describe", (65, 0), &[], &[2, b't'], &[0]),
     many("states of transactions", (66, 2), &[], &[2, b's'], &[1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]),
     many("topics to describe the settings of", (32, 4), &[], &[2, 2, b't', 0, 0], &[1, 1, 0]),
-    many("topics to set", (33, 2), &[], &[2, 2, b'n', 1, 0], &[0, 0]),
+    many("topics to alter the settings of", (33, 2), &[], &[2, 2, b'n', 1, 0], &[0, 0]),
     many("topics to give more partitions", (37, 2), &[], &[2, b'n', 0, 0, 0, 9, 0, 0], &[0, 0, 0, 0, 0, 0]),
     many("groups to delete", (42, 2), &[], &[2, b'g'], &[0]),
-    many("topics to set a little", (44, 1), &[], &[2, 2, b'n', 1, 0], &[0, 0]),
-    legacy("topics without partitions to forget", (47, 0), &[0, 1, b'g'], &[0, 1, b'n', 0, 0, 0, 0], &[]),
+    many("topics to alter the settings of incrementally", (44, 1), &[], &[2, 2, b'n', 1, 0], &[0, 0]),
+    legacy("topics without partitions to delete offsets of", (47, 0), &[0, 1, b'g'], &[0, 1, b'n', 0, 0, 0, 0], &[]),
 ];
 
 impl Many {

@@ -287,7 +287,7 @@ fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<Sound> {
             let some = ["t", "unknown"].map(|name| tp::TopicRequest::default().with_name(topic(name)));
             DescribeTopicPartitionsRequest::default().with_topics(some.into()).with_response_partition_limit(1)
         }),
-        key => panic!("API {key} is advertised, and nobody has written a sound request of it here"),
+        key => panic!("API {key} is advertised but has no valid request in this test"),
     }
 }
 

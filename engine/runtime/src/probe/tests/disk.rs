@@ -23,7 +23,7 @@ fn the_innermost_mount_holds_a_path() {
     assert_eq!(at("/var/lib"), is("ext4", "254:0"));
     assert_eq!(at("/mnt/with space/x"), is("btrfs", "0:40"));
     assert_eq!(at("/srv/other"), is("xfs", "8:17"));
-    assert_eq!(at("/srv/database"), is("xfs", "8:17"), "a name that only begins alike is elsewhere");
+    assert_eq!(at("/srv/database"), is("xfs", "8:17"), "prefixes match whole path components only");
     assert_eq!(at("/srv/data/x"), is("ext4", "8:34"), "of two mounts on a point the last is seen");
     assert_eq!(Mount::of("", Path::new("/x")), None);
 }
@@ -79,7 +79,7 @@ fn io_failure_advice_matches_the_error() {
         assert_eq!((checks.len(), checks[0].status), (1, Status::Fail));
         advice(&checks[0]).to_owned()
     };
-    assert!(refused("create a file", libc::EACCES).contains("right to write"));
+    assert!(refused("create a file", libc::EACCES).contains("write permission"));
     assert!(refused("open for direct I/O", libc::EINVAL).contains("O_DIRECT"));
     assert!(refused("write with direct I/O", libc::EINVAL).contains("O_DIRECT"));
     assert!(!refused("sync", libc::EINVAL).contains("O_DIRECT"));
@@ -99,5 +99,5 @@ fn syncs_are_judged_by_their_median_and_their_worst() {
     assert!(advice(&judge(took)).contains("stalls"));
     assert!(advice(&judge(vec![ms(9); 64])).contains("every acknowledgement"));
     assert_eq!(judge(vec![ms(6_000)]).status, Status::Warn, "one sync is a measurement too");
-    assert_eq!(judge(vec![]).status, Status::Ok, "and none is no reason to panic");
+    assert_eq!(judge(vec![]).status, Status::Ok, "an empty sample does not panic");
 }

@@ -172,7 +172,7 @@ impl Disk {
             if let Some(dir) = path.parent() {
                 self.create_dir_all(dir, dice).expect("paths of a snapshot are files below directories");
             }
-            let ino = self.create(path, dice).expect("without a quota there is room");
+            let ino = self.create(path, dice).expect("there is no quota");
             let file = self.file_mut(ino).expect("a file that was just created");
             file.stable = image.clone();
             file.visible = image.clone();

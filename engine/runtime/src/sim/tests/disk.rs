@@ -24,8 +24,8 @@ pub(super) fn path(at: &str) -> &Path {
 
 /// A file of `blocks` blocks full of `byte`, synced with its name.
 pub(super) async fn make(rt: &SimRt, at: &str, blocks: usize, byte: u8) -> SimFile {
-    let file = rt.open(path(at), Open::Create).await.expect("room");
-    file.write_at(0, filled(&file, blocks, byte)).await.expect("room");
+    let file = rt.open(path(at), Open::Create).await.expect("enough space");
+    file.write_at(0, filled(&file, blocks, byte)).await.expect("enough space");
     file.sync().await.expect("no faults");
     rt.sync_dir(path(at).parent().expect("not the root")).await.expect("no faults");
     file
@@ -52,14 +52,14 @@ pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(program: fn(SimRt) -> 
 fn only_synced_bytes_are_durable() {
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 1, 1).await;
-        file.write_at(0, filled(&file, 1, 2)).await.expect("room");
+        file.write_at(0, filled(&file, 1, 2)).await.expect("enough space");
         file.sync().await.expect("no faults");
     });
     assert_eq!(left, BTreeSet::from([Some(vec![2])]));
 
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 1, 1).await;
-        file.write_at(0, filled(&file, 1, 2)).await.expect("room");
+        file.write_at(0, filled(&file, 1, 2)).await.expect("enough space");
     });
     assert_eq!(left, BTreeSet::from([Some(vec![1]), Some(vec![2])]));
 }
@@ -68,16 +68,16 @@ fn only_synced_bytes_are_durable() {
 fn unsynced_writes_survive_in_any_combination() {
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 2, 0).await;
-        file.write_at(0, filled(&file, 1, 1)).await.expect("room");
-        file.write_at(4096, filled(&file, 1, 2)).await.expect("room");
+        file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
+        file.write_at(4096, filled(&file, 1, 2)).await.expect("enough space");
     });
     let all = [[0, 0], [0, 2], [1, 0], [1, 2]].map(|blocks| Some(blocks.to_vec()));
     assert_eq!(left, BTreeSet::from(all), "the later one may stay without the earlier");
 
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 1, 0).await;
-        file.write_at(0, filled(&file, 1, 1)).await.expect("room");
-        file.write_at(0, filled(&file, 1, 2)).await.expect("room");
+        file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
+        file.write_at(0, filled(&file, 1, 2)).await.expect("enough space");
     });
     assert_eq!(left, BTreeSet::from([0, 1, 2].map(|block| Some(vec![block]))), "the earlier may land last");
 }
@@ -86,7 +86,7 @@ fn unsynced_writes_survive_in_any_combination() {
 fn length_is_not_durable_until_synced() {
     let left = outcomes(|rt| async move {
         let file = make(&rt, F, 1, 1).await;
-        file.write_at(8192, filled(&file, 1, 2)).await.expect("room");
+        file.write_at(8192, filled(&file, 1, 2)).await.expect("enough space");
     });
     let all = [vec![1], vec![1, 0, 0], vec![1, 0, 2]].map(Some);
     assert_eq!(left, BTreeSet::from(all), "longer without the bytes, but never bytes without the length");
@@ -117,8 +117,8 @@ fn synced_write_does_not_make_a_new_length_durable() {
 
 async fn grow(rt: &SimRt) -> SimFile {
     let file = make(rt, F, 1, 1).await;
-    file.write_synced_at(0, filled(&file, 1, 2)).await.expect("room");
-    file.write_synced_at(4096, filled(&file, 1, 3)).await.expect("room");
+    file.write_synced_at(0, filled(&file, 1, 2)).await.expect("enough space");
+    file.write_synced_at(4096, filled(&file, 1, 3)).await.expect("enough space");
     file
 }
 
@@ -132,7 +132,7 @@ fn sync_does_not_cover_in_flight_writes() {
             let written = Rc::new(Cell::new(false));
             let (file2, flag) = (file.clone(), written.clone());
             rt.spawn("writes", Share::Serve, async move {
-                file2.write_at(0, filled(&file2, 1, 2)).await.expect("room");
+                file2.write_at(0, filled(&file2, 1, 2)).await.expect("enough space");
                 flag.set(true);
             });
             rt.sleep(Duration::from_micros(5)).await;
@@ -152,8 +152,8 @@ fn sync_does_not_cover_in_flight_writes() {
 #[test]
 fn names_are_durable_after_directory_sync() {
     let left = outcomes(|rt| async move {
-        let file = rt.open(path(F), Open::Create).await.expect("room");
-        file.write_at(0, filled(&file, 1, 1)).await.expect("room");
+        let file = rt.open(path(F), Open::Create).await.expect("enough space");
+        file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
         file.sync().await.expect("no faults");
     });
     assert_eq!(left, BTreeSet::from([None, Some(vec![1])]), "its name was not synced");
@@ -179,7 +179,7 @@ fn directory_is_durable_after_parent_sync() {
         for synced in [false, true] {
             let sim = Sim::new(seed);
             let run = sim.block_on(N1, move |rt| async move {
-                rt.create_dir_all(path("/a/b")).await.expect("room");
+                rt.create_dir_all(path("/a/b")).await.expect("enough space");
                 rt.create_dir_all(path("/a/b")).await.expect("existing ones are fine");
                 make(&rt, "/a/b/f", 1, 1).await;
                 if synced {
@@ -221,8 +221,8 @@ fn moved_file_is_in_one_directory_or_both() {
         for synced in ["/a", "/b", "neither"] {
             let sim = Sim::new(seed);
             let run = sim.block_on(N1, move |rt| async move {
-                rt.create_dir_all(path("/a")).await.expect("room");
-                rt.create_dir_all(path("/b")).await.expect("room");
+                rt.create_dir_all(path("/a")).await.expect("enough space");
+                rt.create_dir_all(path("/b")).await.expect("enough space");
                 rt.sync_dir(path("/")).await.expect("no faults");
                 drop(make(&rt, "/a/f", 1, 1).await);
                 rt.rename(path("/a/f"), path("/b/f")).await.expect("it is there");
@@ -277,15 +277,15 @@ fn replacing_a_file_is_atomic_at_every_await() {
     }
     let outcomes: BTreeSet<(bool, bool)> = seen.iter().map(|(_, new, tmp)| (*new, *tmp)).collect();
     assert_eq!(outcomes.len(), 4, "old and new, with and without the other name: {seen:?}");
-    assert!(seen.iter().any(|(at, new, _)| *at == 5 && *new), "a rename may last before the directory is synced");
+    assert!(seen.iter().any(|(at, new, _)| *at == 5 && *new), "a rename may be durable before the directory is synced");
 }
 
 #[test]
 fn replacing_without_sync_is_not_atomic() {
     let left = outcomes(|rt| async move {
         drop(make(&rt, F, 4, 1).await);
-        let file = rt.open(path("/tmp"), Open::Create).await.expect("room");
-        file.write_at(0, filled(&file, 4, 2)).await.expect("room");
+        let file = rt.open(path("/tmp"), Open::Create).await.expect("enough space");
+        file.write_at(0, filled(&file, 4, 2)).await.expect("enough space");
         rt.rename(path("/tmp"), path(F)).await.expect("it is there");
         rt.sync_dir(path("/")).await.expect("no faults");
     });
@@ -357,14 +357,14 @@ async fn random_program(rt: SimRt, steps: Vec<Step>, allowed: Rc<RefCell<Allowed
         match step {
             Step::Write { block, blocks } => {
                 (0..u64::from(blocks)).for_each(|i| allowed.borrow_mut().begin(block + i, byte));
-                file.write_at(block * 4096, filled(&file, blocks.into(), byte)).await.expect("room");
+                file.write_at(block * 4096, filled(&file, blocks.into(), byte)).await.expect("enough space");
                 (0..u64::from(blocks)).for_each(|i| allowed.borrow_mut().complete(block + i, byte));
             }
             Step::Begin { block } => {
                 let (file, allowed) = (file.clone(), allowed.clone());
                 rt.spawn("write", Share::Serve, async move {
                     allowed.borrow_mut().begin(block, byte);
-                    file.write_at(block * 4096, filled(&file, 1, byte)).await.expect("room");
+                    file.write_at(block * 4096, filled(&file, 1, byte)).await.expect("enough space");
                     allowed.borrow_mut().complete(block, byte);
                 });
             }
@@ -411,7 +411,7 @@ fn crash_tears_sectors_and_writes() {
         let sim = Sim::new(seed);
         let run = sim.block_on(N1, |rt| async move {
             let file = make(&rt, F, 8, 1).await;
-            file.write_at(0, filled(&file, 8, 2)).await.expect("room");
+            file.write_at(0, filled(&file, 8, 2)).await.expect("enough space");
         });
         run.expect("done");
         sim.crash(N1);
@@ -433,7 +433,7 @@ fn killed_process_leaves_its_writes_unsynced() {
         let sim = Sim::new(seed);
         let run = sim.block_on(N1, |rt| async move {
             let file = make(&rt, F, 1, 1).await;
-            file.write_at(0, filled(&file, 1, 2)).await.expect("room");
+            file.write_at(0, filled(&file, 1, 2)).await.expect("enough space");
         });
         run.expect("done");
         sim.kill(N1);
@@ -481,7 +481,7 @@ fn unaligned_access_is_refused_as_in_production() {
         assert!(matches!(file.write_at(512, whole).await, Err(IoError::Unaligned { position: 512, .. })));
         assert!(matches!(file.read_at(0, 100).await, Err(IoError::Unaligned { .. })));
         assert!(matches!(file.read_at(1, 4096).await, Err(IoError::Unaligned { .. })));
-        file.write_at(16_384, filled(&file, 1, 3)).await.expect("room");
+        file.write_at(16_384, filled(&file, 1, 3)).await.expect("enough space");
         assert_eq!(file.len().await.expect("it is there"), 20_480);
         assert_eq!(*file.read_at(8192, 8192).await.expect("no faults"), [0; 8192], "never written");
         assert_eq!(file.read_at(16_384, 1 << 16).await.expect("no faults").len(), 4096, "the end");
@@ -544,7 +544,7 @@ fn disks_can_be_exchanged_and_set_back() {
     let sim = Sim::new(1);
     let disk = sim.node(N1).disk();
     sim.block_on(N1, |rt| async move {
-        rt.create_dir_all(path("/a/b")).await.expect("room");
+        rt.create_dir_all(path("/a/b")).await.expect("enough space");
         make(&rt, "/a/b/f", 2, 1).await;
     })
     .expect("done");
@@ -564,7 +564,7 @@ fn disks_can_be_exchanged_and_set_back() {
 fn names_are_checked() {
     let sim = Sim::new(1);
     let run = sim.block_on(N1, |rt| async move {
-        rt.create_dir_all(path("/d")).await.expect("room");
+        rt.create_dir_all(path("/d")).await.expect("enough space");
         drop(make(&rt, "/d/f", 1, 1).await);
         drop(make(&rt, "/g", 1, 2).await);
         assert_eq!(raw(rt.remove_dir(path("/d")).await).kind(), io::ErrorKind::DirectoryNotEmpty);

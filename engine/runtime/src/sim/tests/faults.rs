@@ -13,10 +13,10 @@ fn failed_sync_drops_what_was_dirty() {
         let disk = sim.node(N1).disk();
         let run = sim.block_on(N1, move |rt| async move {
             let file = make(&rt, F, 1, 1).await;
-            file.write_at(0, filled(&file, 1, 2)).await.expect("room");
+            file.write_at(0, filled(&file, 1, 2)).await.expect("enough space");
             disk.inject("f", DiskFault::SyncError);
             assert!(is_eio(file.sync().await));
-            file.sync().await.expect("the second sync says all is well");
+            file.sync().await.expect("the second sync reports success");
             file.read_at(0, 4096).await.expect("no faults")[0]
         });
         let seen = run.expect("done");
@@ -31,12 +31,12 @@ fn failed_sync_drops_what_was_dirty() {
 fn dropped_directory_changes_are_not_covered_by_a_later_sync() {
     let left = outcomes(|rt| async move {
         let node = SimNode { world: rt.world.clone(), id: N1 };
-        let file = rt.open(path(F), Open::Create).await.expect("room");
-        file.write_at(0, filled(&file, 1, 1)).await.expect("room");
+        let file = rt.open(path(F), Open::Create).await.expect("enough space");
+        file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
         file.sync().await.expect("no faults");
         node.disk().inject("/", DiskFault::NamesGivenUp);
         assert!(is_eio(rt.sync_dir(path("/")).await));
-        rt.sync_dir(path("/")).await.expect("the second sync says all is well");
+        rt.sync_dir(path("/")).await.expect("the second sync reports success");
     });
     assert_eq!(left, BTreeSet::from([None, Some(vec![1])]));
 }
@@ -48,8 +48,8 @@ fn failed_directory_sync_is_retryable_or_makes_the_disk_read_only() {
         let sim = Sim::new(seed);
         let disk = sim.node(N1).disk();
         let run = sim.block_on(N1, move |rt| async move {
-            let file = rt.open(path(F), Open::Create).await.expect("room");
-            file.write_at(0, filled(&file, 1, 1)).await.expect("room");
+            let file = rt.open(path(F), Open::Create).await.expect("enough space");
+            file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
             file.sync().await.expect("no faults");
             disk.inject("/", DiskFault::SyncError);
             assert!(is_eio(rt.sync_dir(path("/")).await));
@@ -68,7 +68,7 @@ fn failed_directory_sync_is_retryable_or_makes_the_disk_read_only() {
         let left = sim.node(N1).disk().read(path(F), 0, 1).ok();
         sim.restart(N1);
         let run = sim.block_on(N1, |rt| async move { drop(make(&rt, "/new", 1, 1).await) });
-        run.expect("whoever starts again can write");
+        run.expect("the disk is writable after a restart");
         seen.insert((is_well, left));
     }
     assert_eq!(seen, BTreeSet::from([(true, Some(vec![1])), (false, Some(vec![1])), (false, None)]));
@@ -87,7 +87,7 @@ fn injected_faults_happen_once_and_where_asked() {
         other.write_at(0, filled(&file, 1, 9)).await.expect("not meant for this file");
         assert!(is_eio(file.write_at(0, filled(&file, 1, 2)).await));
         assert!(file.write_at(0, filled(&file, 1, 2)).await.is_err_and(|error| error.is_disk_full()));
-        file.write_at(4096, filled(&file, 1, 3)).await.expect("it says so");
+        file.write_at(4096, filled(&file, 1, 3)).await.expect("a misdirected write reports success");
         assert_eq!(file.read_at(4096, 4096).await.expect("no faults")[0], 1, "the old bytes are still there");
         assert_eq!(file.read_at(3 * 4096, 4096).await.expect("no faults")[0], 3, "and the new ones elsewhere");
         file.write_at(0, filled(&file, 1, 4)).await.expect("each happens once");
@@ -95,19 +95,19 @@ fn injected_faults_happen_once_and_where_asked() {
         disk.inject(F, DiskFault::ReadError);
         assert!(is_eio(file.read_at(0, 4096).await));
         assert!(is_eio(file.read_at(0, 8192).await), "the sector stays bad");
-        assert_eq!(file.read_at(4096, 4096).await.expect("the neighbour is well").len(), 4096);
-        file.write_at(0, filled(&file, 1, 5)).await.expect("room");
-        assert_eq!(file.read_at(0, 4096).await.expect("written anew")[0], 5);
+        assert_eq!(file.read_at(4096, 4096).await.expect("the next block is readable").len(), 4096);
+        file.write_at(0, filled(&file, 1, 5)).await.expect("enough space");
+        assert_eq!(file.read_at(0, 4096).await.expect("the sector was rewritten")[0], 5);
         disk.spoil(path(F), 8192 + 512).expect("it is there");
         assert!(is_eio(file.read_at(8192, 4096).await));
 
         disk.inject(F, DiskFault::Stall(10 * SECOND));
         let before = rt.mono();
-        file.sync().await.expect("slow and well");
+        file.sync().await.expect("a stalled sync succeeds");
         assert!(rt.mono() - before > 10_000_000_000);
 
         disk.flip(path(F), 4096 * 7 + 5, 0x80).expect("it is there");
-        assert_eq!(file.read_at(4096 * 7, 4096).await.expect("rot is silent")[5], 0x81);
+        assert_eq!(file.read_at(4096 * 7, 4096).await.expect("corruption is silent")[5], 0x81);
     });
     run.expect("done");
     for name in ["write_error", "no_space", "misdirected_write", "read_error", "disk_stall", "bit_rot"] {
@@ -207,7 +207,7 @@ fn full_disk_may_write_a_prefix() {
 fn synced_directory_change_supersedes_a_dropped_one() {
     let left = outcomes(|rt| async move {
         let node = SimNode { world: rt.world.clone(), id: N1 };
-        drop(rt.open(path(F), Open::Create).await.expect("room"));
+        drop(rt.open(path(F), Open::Create).await.expect("enough space"));
         node.disk().inject("/", DiskFault::NamesGivenUp);
         assert!(is_eio(rt.sync_dir(path("/")).await));
         rt.remove(path(F)).await.expect("it is there");

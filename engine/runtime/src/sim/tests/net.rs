@@ -122,18 +122,18 @@ fn cut_link_holds_back_one_direction() {
     }
     sim.cut(N1, N2);
     sim.node(N1).start(C0, |rt| async move {
-        writer1.send(&[Bytes::from_static(b"there")]).await.expect("there is room");
+        writer1.send(&[Bytes::from_static(b"there")]).await.expect("enough space");
         rt.sleep(10 * HOUR).await;
     });
     sim.node(N2).start(C0, |rt| async move {
-        writer2.send(&[Bytes::from_static(b"back")]).await.expect("there is room");
+        writer2.send(&[Bytes::from_static(b"back")]).await.expect("enough space");
         rt.sleep(10 * HOUR).await;
     });
     sim.run_for(60 * SECOND).expect("nothing fails");
     assert_eq!((got1.get(), got2.get()), (4, 0));
     let refused =
         sim.block_on(N1, |rt| async move { timeout(&rt, 10 * SECOND, rt.dial("10.0.0.2:9000".parse().expect("an address"))).await });
-    assert!(refused.expect("done").is_err(), "nobody answers over a cut link");
+    assert!(refused.expect("done").is_err(), "connecting over a cut link times out");
     sim.heal(N1, N2);
     sim.run_for(SECOND).expect("nothing fails");
     assert_eq!((got1.get(), got2.get()), (4, 5));
@@ -147,7 +147,7 @@ fn clogged_link_flows_again_by_itself() {
     sim.clog(N1, N2, SECOND);
     let clogged_at = sim.elapsed();
     sim.node(N1).start(C0, |rt| async move {
-        dialled.split().1.send(&[Bytes::from_static(b"late")]).await.expect("there is room");
+        dialled.split().1.send(&[Bytes::from_static(b"late")]).await.expect("enough space");
         rt.sleep(HOUR).await;
     });
     let got = sim.block_on(N2, |_| async move {
@@ -173,7 +173,7 @@ fn slow_link_is_slow_until_it_is_healed() {
         writer = sim
             .block_on(N1, |_| async move { writer.send(&[Bytes::from_static(text)]).await.map(|()| writer) })
             .expect("done")
-            .expect("room");
+            .expect("enough space");
         let received = sim.block_on(N2, |_| async move {
             let mut one = BytesMut::with_capacity(1);
             reader.recv(&mut one).await.map(|_| (reader, one))
@@ -192,7 +192,7 @@ fn stream_breaks_after_fifteen_minutes_of_silence() {
     sim.cut(N1, N2);
     let broken = sim.block_on(N1, |_| async move {
         let (mut reader, mut writer) = dialled.split();
-        writer.send(&[Bytes::from_static(b"hello?")]).await.expect("there is room");
+        writer.send(&[Bytes::from_static(b"hello?")]).await.expect("enough space");
         drain(&mut reader).await.1
     });
     assert_eq!(kind(broken.expect("done")), io::ErrorKind::TimedOut);
@@ -214,7 +214,7 @@ fn dial_without_a_listener_fails() {
     assert_eq!(dial("10.0.0.2:1"), io::ErrorKind::ConnectionRefused, "the machine answers for a dead process");
     sim.crash(N2);
     let before = sim.elapsed();
-    assert_eq!(dial("10.0.0.2:1"), io::ErrorKind::TimedOut, "nobody answers for a dead machine");
+    assert_eq!(dial("10.0.0.2:1"), io::ErrorKind::TimedOut, "a powered-off machine does not respond");
     assert!(sim.elapsed() - before > 100 * SECOND);
     assert_eq!(dial("10.0.0.99:1"), io::ErrorKind::TimedOut);
 }
@@ -272,10 +272,10 @@ fn power_cut_leaves_the_peer_half_open() {
             *out.borrow_mut() = Some(drain(&mut reader).await.1);
         });
         sim.run_for(HOUR).expect("nothing fails");
-        assert!(over.borrow().is_none(), "seed {seed}: nobody says goodbye");
+        assert!(over.borrow().is_none(), "seed {seed}: a power failure sends no FIN");
         sim.restart(N2);
         sim.run_for(SECOND).expect("nothing fails");
-        assert!(over.borrow().is_none(), "seed {seed}: who sends nothing learns nothing");
+        assert!(over.borrow().is_none(), "seed {seed}: an idle peer does not notice the restart");
         let mut writer = writer;
         sim.node(N1).start(C0, |rt| async move {
             let _ = writer.send(&[Bytes::from_static(b"still there?")]).await;
@@ -295,7 +295,7 @@ fn power_cut_may_lose_in_flight_data() {
         sim.node(N2).start(C0, |rt| async move {
             let (_reader, mut writer) = accepted.split();
             for n in 0..3 {
-                writer.send(&[Bytes::from(vec![n])]).await.expect("there is room");
+                writer.send(&[Bytes::from(vec![n])]).await.expect("enough space");
             }
             rt.sleep(HOUR).await;
         });
@@ -320,13 +320,13 @@ fn killed_process_closes_its_connections() {
         let (dialled, accepted) = connect(&sim, N1, N2);
         sim.node(N2).start(C0, |rt| async move {
             let (_reader, mut writer) = accepted.split();
-            writer.send(&[Bytes::from_static(b"last words")]).await.expect("there is room");
+            writer.send(&[Bytes::from_static(b"last words")]).await.expect("enough space");
             rt.sleep(HOUR).await;
         });
         sim.run_for(Duration::from_micros(10)).expect("nothing fails");
         sim.kill(N2);
         let (bytes, end) = sim.block_on(N1, |_| async move { drain(&mut dialled.split().0).await }).expect("done");
-        end.expect("a farewell, not a reset: nothing was unread");
+        end.expect("FIN instead of RST, because nothing was unread");
         assert!(bytes.is_empty() || bytes == b"last words", "seed {seed}");
     }
 }
@@ -344,7 +344,7 @@ fn shutdown_ends_both_readers() {
             flag.set(true);
         });
         rt.sleep(SECOND).await;
-        writer.send(&[Bytes::from_static(b"all of it")]).await.expect("there is room");
+        writer.send(&[Bytes::from_static(b"all of it")]).await.expect("enough space");
         writer.shutdown();
         assert_eq!(kind(writer.send(&[Bytes::from_static(b"more")]).await), io::ErrorKind::BrokenPipe);
     });
@@ -365,7 +365,7 @@ fn closing_with_unread_bytes_resets() {
     });
     let end = sim.block_on(N1, |_| async move {
         let (mut reader, mut writer) = dialled.split();
-        writer.send(&[Bytes::from_static(b"nobody reads this")]).await.expect("there is room");
+        writer.send(&[Bytes::from_static(b"nobody reads this")]).await.expect("enough space");
         drain(&mut reader).await.1
     });
     assert_eq!(kind(end.expect("done")), io::ErrorKind::ConnectionReset);

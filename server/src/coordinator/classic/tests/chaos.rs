@@ -198,7 +198,7 @@ impl World {
             let now_ms = self.seat.now_ms;
             let others = self.clients.iter().enumerate().filter(|(other, c)| *other != n && now_ms < c.heard_ms + SESSION_MS);
             for (other, client) in others {
-                assert!(!client.reads.contains(&partition), "{n} keeps a position of {partition}, which {other} reads");
+                assert!(!client.reads.contains(&partition), "{n} committed an offset of partition {partition}, which {other} consumes");
             }
         }
     }
@@ -248,15 +248,15 @@ fn goes_on(seed: u64, bad: u64) -> Result<(), TestCaseError> {
     }
     let all: BTreeSet<u32> = world.clients.iter().flat_map(|c| &c.reads).copied().collect();
     prop_assert_eq!(all, (0..PARTITIONS).collect::<BTreeSet<u32>>(), "after {:?}", world.generations);
-    prop_assert!(world.clients.iter().all(|c| matches!(c.does, Does::Reads)), "everybody is in the group");
-    prop_assert!(world.generations.len() > 1, "something has happened");
+    prop_assert!(world.clients.iter().all(|c| matches!(c.does, Does::Reads)), "all clients are in the group");
+    prop_assert!(world.generations.len() > 1, "at least one rebalance happened");
     Ok(())
 }
 
 /// Regression test: a member polled a response 300 ms late and then stalled for a session timeout.
 #[test]
 fn session_starts_when_response_is_sent() {
-    goes_on(6_949_434_247_155_640_660, 24).expect("nothing is read by two");
+    goes_on(6_949_434_247_155_640_660, 24).expect("no partition has two consumers");
 }
 
 proptest! {

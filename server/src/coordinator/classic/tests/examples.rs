@@ -53,8 +53,8 @@ fn first_generation_waits_for_initial_delay() {
     seat.wait(FIRST_WAIT_MS);
     let (a, b) = (then(a).expect("joined"), then(b).expect("joined"));
     assert_eq!((a.generation, b.generation), (1, 1));
-    assert_eq!((&a.leader, &b.leader), (&a.member, &a.member), "who came first leads");
-    assert_eq!((a.members.len(), b.members.len()), (2, 0), "only the leader is told who is there");
+    assert_eq!((&a.leader, &b.leader), (&a.member, &a.member), "the first member to join is the leader");
+    assert_eq!((a.members.len(), b.members.len()), (2, 0), "only the leader receives the member list");
     share_out(&mut seat, &[a, b]);
     assert_eq!(seat.coordinator.described("g").map(|g| g.state), Some("stable"));
 }
@@ -98,7 +98,7 @@ fn late_member_is_removed_and_only_current_generation_commits() {
     assert_eq!(
         seat.coordinator.commit_from_kafka(times(seat.now_ms), &speaker(&a), at("t", 1, 6), None),
         Err(Refused::Rebalance),
-        "nobody has a part yet"
+        "the assignment is not complete yet"
     );
     share_out(&mut seat, &[a.clone(), c]);
     let commit = seat.coordinator.commit_from_kafka(times(seat.now_ms), &speaker(&a), at("t", 1, 6), None).expect("it is a member");
@@ -106,7 +106,7 @@ fn late_member_is_removed_and_only_current_generation_commits() {
     let outside = Speaker { group: "g".into(), generation: -1, ..Speaker::default() };
     assert!(
         seat.coordinator.commit_from_kafka(times(seat.now_ms), &outside, at("t", 1, 0), None).is_err(),
-        "nobody else, while there are members"
+        "non-members cannot commit while the group has members"
     );
 }
 
@@ -119,8 +119,8 @@ fn group_is_removed_after_members_expire_or_leave() {
         assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &speaker(&old[0])), Ok(()));
     }
     seat.wait(1_001);
-    assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &speaker(&old[0])), Err(Refused::Rebalance), "b was silent");
-    let a = now(seat.join(&again(&old[0], "a"))).expect("it is alone");
+    assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &speaker(&old[0])), Err(Refused::Rebalance), "the session of b expired");
+    let a = now(seat.join(&again(&old[0], "a"))).expect("it is the only member");
     assert_eq!((a.generation, a.members.len()), (2, 1));
     let leave = |member: &str| [Leaver { member: member.into(), instance: None }];
     let unknown = vec![Err(Refused::UnknownMember { member: "b".into() })];
@@ -128,7 +128,7 @@ fn group_is_removed_after_members_expire_or_leave() {
     assert_eq!(seat.coordinator.leave_classic(seat.now_ms, "g", &leave(&a.member)), Ok(vec![Ok(())]));
     assert_eq!(seat.coordinator.described("g"), None);
     seat.wait(1);
-    assert!(seat.log.last().is_some_and(|record| record.value.is_none()), "what was written of it is deleted");
+    assert!(seat.log.last().is_some_and(|record| record.value.is_none()), "the group's record is deleted");
     seat.moves();
     assert_eq!(seat.coordinator.described("g"), None);
 }
@@ -147,7 +147,7 @@ fn old_record_is_deleted_when_group_name_is_reused() {
     let b = then(waiting).expect("joined");
     share_out(&mut seat, &[b]);
     seat.wait(1);
-    assert!(seat.log.last().is_some_and(|record| record.value.is_some()), "that of the second one is not");
+    assert!(seat.log.last().is_some_and(|record| record.value.is_some()), "the record of the second group remains");
 }
 
 /// A member leaves, and the node stops before the others have made a new generation without it.
@@ -162,7 +162,7 @@ fn a_restarted_coordinator_does_not_wait_for_members_that_had_left() {
     seat.moves();
     seat.wait(1);
     assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &speaker(&old[0])), Err(Refused::Rebalance));
-    let a = now(seat.join(&again(&old[0], "a"))).expect("it waits for nobody");
+    let a = now(seat.join(&again(&old[0], "a"))).expect("the join completes immediately");
     assert_eq!((a.generation, a.members.len()), (2, 1));
     share_out(&mut seat, std::slice::from_ref(&a));
 
@@ -186,7 +186,7 @@ fn pending_rebalance_completes_after_failover() {
     seat.wait(1);
     let a = later(seat.join(&again(&old[0], "a")));
     seat.wait(10_000);
-    let a = then(a).expect("the session of the third one is over");
+    let a = then(a).expect("the third member's session expired");
     assert_eq!(a.members.len(), 1);
 }
 
@@ -194,9 +194,9 @@ fn pending_rebalance_completes_after_failover() {
 fn member_id_is_issued_first_and_expires_if_unused() {
     let mut seat = Seat::new();
     let asked = Join { named_first: true, ..join("a") };
-    let Err(Refused::NameGiven { member }) = now(seat.join(&asked)) else { panic!("it is told its id") };
+    let Err(Refused::NameGiven { member }) = now(seat.join(&asked)) else { panic!("expected MemberIdRequired") };
     let Err(Refused::NameGiven { member: other }) = now(seat.join(&Join { named_first: true, ..join("b") })) else {
-        panic!("it is told its id")
+        panic!("expected MemberIdRequired")
     };
     let a = later(seat.join(&Join { member: member.clone(), ..asked }));
     seat.wait(FIRST_WAIT_MS);
@@ -213,7 +213,7 @@ fn static_member_rejoins_without_rebalance() {
     let back = now(seat.join(&by_name("x", follower))).expect("it is back");
     assert_eq!((back.generation, &back.leader, back.skip_assignment), (1, &old[0].member, false));
     let part = now(seat.sync(&sync(&back, &[]))).expect("synced").assignment;
-    assert_eq!(part, old[1].member, "it has the part of the one before");
+    assert_eq!(part, old[1].member, "the assignment is inherited");
     // The previous member id is fenced.
     let before = Speaker { instance: Some(follower.into()), ..speaker(&old[1]) };
     assert_eq!(seat.coordinator.beat_classic(seat.now_ms, &before), Err(Refused::Fenced { instance: follower.into() }));
@@ -262,7 +262,7 @@ fn leader_that_never_syncs_is_removed() {
         let _ = seat.coordinator.beat_classic(seat.now_ms, &speaker(&a));
     }
     assert_eq!(then(waiting), Err(Refused::Rebalance));
-    let b = now(seat.join(&again(&b, "b"))).expect("it is alone");
+    let b = now(seat.join(&again(&b, "b"))).expect("it is the only member");
     assert_eq!((b.generation, &b.leader), (2, &b.member));
 }
 
@@ -287,7 +287,7 @@ fn most_preferred_common_protocol_is_selected() {
     let other = Refused::Inconsistent { is: "consumer".into() };
     assert_eq!(now(seat.join(&can("d", &["other"]))), Err(other.clone()));
     assert_eq!(now(seat.join(&Join { protocol_type: "connect".into(), ..join("d") })), Err(other));
-    assert_eq!(seat.coordinator.described("g").map(|g| g.state), Some("stable"), "whoever is refused disturbs nobody");
+    assert_eq!(seat.coordinator.described("g").map(|g| g.state), Some("stable"), "a rejected join triggers no rebalance");
 }
 
 #[test]

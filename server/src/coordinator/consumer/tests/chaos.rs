@@ -232,7 +232,7 @@ impl World {
         assert_eq!(read, (12 + self.grown + 3) as usize, "everything is read");
         let loads = self.clients.iter().map(|c| c.reads.len());
         if !self.range {
-            assert!(loads.clone().max() <= loads.min().map(|least| least + 1), "evenly");
+            assert!(loads.clone().max() <= loads.min().map(|least| least + 1), "the assignment is balanced");
         }
     }
 }

@@ -51,7 +51,7 @@ fn membership_changes_move_only_necessary_partitions() {
     let beaten = b.says(&mut seat);
     assert_eq!((beaten.epoch, beaten.assigned, beaten.heartbeat_ms), (2, Some(BTreeSet::new()), HEARTBEAT_WAITING_MS));
     let told = a.says(&mut seat);
-    assert_eq!((told.epoch, told.assigned.map(|a| a.len())), (1, Some(6)), "its epoch moves on once it has given up");
+    assert_eq!((told.epoch, told.assigned.map(|a| a.len())), (1, Some(6)), "the epoch advances only after the revocation");
     assert_eq!(b.says(&mut seat).assigned, None);
     assert_eq!((a.says(&mut seat).epoch, b.says(&mut seat).assigned.map(|b| b.len())), (2, Some(6)));
     settle(&mut seat, &mut [&mut a, &mut b]);
@@ -60,13 +60,13 @@ fn membership_changes_move_only_necessary_partitions() {
     c.says(&mut seat);
     settle(&mut seat, &mut [&mut a, &mut b, &mut c]);
     assert!([&a, &b, &c].iter().all(|client| client.owned.len() == 4));
-    assert!(a.owned.is_subset(&had_a) && b.owned.is_subset(&had_b), "nothing goes to and fro");
+    assert!(a.owned.is_subset(&had_a) && b.owned.is_subset(&had_b), "no partition moves between existing members");
     a.gave_up.clear();
     b.gave_up.clear();
     c.beat = Beat { epoch: LEAVE, ..c.beat };
     c.says(&mut seat);
     settle(&mut seat, &mut [&mut a, &mut b]);
-    assert!(a.gave_up.is_empty() && b.gave_up.is_empty(), "only what is free moves");
+    assert!(a.gave_up.is_empty() && b.gave_up.is_empty(), "only unowned partitions move");
     assert_eq!(a.owned.len() + b.owned.len(), 12);
 }
 
@@ -119,11 +119,11 @@ fn offset_commit_requires_current_member_epoch() {
     assert_eq!(commit(&mut seat, "a", 0), Err(Refused::StaleEpoch { is: 1, said: 0 }));
     assert_eq!(commit(&mut seat, "a", 2), Err(Refused::StaleEpoch { is: 1, said: 2 }));
     assert_eq!(commit(&mut seat, "b", 1), Err(unknown("b")));
-    assert_eq!(commit(&mut seat, "", -1), Err(unknown("")), "nobody from outside while there are members");
+    assert_eq!(commit(&mut seat, "", -1), Err(unknown("")), "non-members cannot commit while the group has members");
     assert_eq!(seat.coordinator.check_member("g", "a", 1), Ok(()));
     assert_eq!(seat.coordinator.check_member("g", "a", 7), Err(Refused::StaleEpoch { is: 1, said: 7 }));
     assert_eq!(seat.coordinator.check_member("g", "x", 1), Err(unknown("x")));
-    assert_eq!(seat.coordinator.check_member("g", "", -1), Ok(()), "anybody may look");
+    assert_eq!(seat.coordinator.check_member("g", "", -1), Ok(()), "non-members can fetch offsets");
     a.beat.epoch = LEAVE;
     a.says(&mut seat);
     assert_eq!(commit(&mut seat, "", -1), Ok(()));
@@ -138,9 +138,9 @@ fn wrong_member_epochs_are_fenced() {
     let says = |seat: &mut Seat, epoch, owned| seat.beat(&Beat { group: "g".into(), member: "a".into(), epoch, owned, ..Beat::default() });
     let fenced = |said| Err(Refused::FencedEpoch { is: epoch, said });
     assert_eq!(says(&mut seat, epoch + 1, None), fenced(epoch + 1));
-    assert_eq!(says(&mut seat, epoch - 1, None), fenced(epoch - 1), "by the one before it says what it owns");
-    assert_eq!(says(&mut seat, epoch - 1, Some(slots(7, 0..12))), fenced(epoch - 1), "which is its own");
-    let again = says(&mut seat, epoch - 1, Some(a.owned.clone())).expect("the answer was lost");
+    assert_eq!(says(&mut seat, epoch - 1, None), fenced(epoch - 1), "the previous epoch requires the owned partitions");
+    assert_eq!(says(&mut seat, epoch - 1, Some(slots(7, 0..12))), fenced(epoch - 1), "the owned partitions must all be assigned");
+    let again = says(&mut seat, epoch - 1, Some(a.owned.clone())).expect("retry after a lost response");
     assert_eq!((again.epoch, again.assigned), (epoch, Some(a.owned.clone())));
     // A member that rejoins with its id receives its full assignment.
     let again = seat.beat(&join("a", &["t"])).expect("it is known");
@@ -158,7 +158,7 @@ fn members_are_removed_on_session_or_revocation_timeout() {
     b.says(&mut seat);
     assert_eq!(seat.wait(SESSION_MS - 1), Vec::<String>::new());
     b.says(&mut seat);
-    assert_eq!(seat.wait(1), ["a"], "whoever was silent for so long");
+    assert_eq!(seat.wait(1), ["a"], "the session expired");
     b.says(&mut seat);
     assert_eq!(b.owned, slots(7, 0..12));
     b.says(&mut seat);
@@ -187,16 +187,16 @@ fn static_members_regain_their_assignment() {
     let (mut one, mut two) = (Client::new(by_name("a", "one")), Client::new(by_name("b", "two")));
     settle(&mut seat, &mut [&mut one, &mut two]);
     let (epoch, had) = (seat.described().epoch, one.owned.clone());
-    assert_eq!(seat.beat(&by_name("c", "one")), Err(Refused::Unreleased { instance: "one".into() }), "it is there");
+    assert_eq!(seat.beat(&by_name("c", "one")), Err(Refused::Unreleased { instance: "one".into() }), "the instance id is in use");
     one.beat.epoch = AWAY;
     assert_eq!(one.says(&mut seat).epoch, AWAY);
     seat.moves();
-    assert_eq!(two.says(&mut seat).assigned, None, "it is waited for");
+    assert_eq!(two.says(&mut seat).assigned, None, "the partitions stay reserved");
     let mut again = Client::new(by_name("c", "one"));
     assert_eq!(again.says(&mut seat).epoch, epoch);
-    assert_eq!((again.owned.clone(), two.says(&mut seat).assigned, seat.described().epoch), (had, None, epoch), "nobody notices");
+    assert_eq!((again.owned.clone(), two.says(&mut seat).assigned, seat.described().epoch), (had, None, epoch), "no rebalance happens");
     one.beat.epoch = epoch;
-    assert_eq!(seat.beat(&one.beat), Err(Refused::Fenced { instance: "one".into() }), "the one before is over");
+    assert_eq!(seat.beat(&one.beat), Err(Refused::Fenced { instance: "one".into() }), "the previous member id is fenced");
     let leave = |name: &str| Beat { group: "g".into(), member: "x".into(), instance: Some(name.into()), epoch: LEAVE, ..Beat::default() };
     assert_eq!(seat.beat(&leave("one")), Err(Refused::Fenced { instance: "one".into() }), "another one may not leave for it");
     // Administrators remove members by instance id.
@@ -264,9 +264,9 @@ fn invalid_heartbeats_are_rejected() {
     assert!(matches!(refused(Beat { regex: Some("a".repeat(2_000)), ..join("a", &[]) }), Refused::TooLong { .. }));
     assert!(matches!(refused(join(&"m".repeat(300), &["t"])), Refused::TooLong { .. }));
     assert_eq!(refused(Beat { epoch: LEAVE, ..join("a", &["t"]) }), unknown("a"));
-    assert_eq!(seat.coordinator.groups(), 0, "nothing is left of what was refused");
+    assert_eq!(seat.coordinator.groups(), 0, "rejected requests leave no state");
     for n in 0..MEMBERS_PER_GROUP_MAX {
-        seat.coordinator.beat_consumer(0, join(&n.to_string(), &[]), String::new()).expect("there is room");
+        seat.coordinator.beat_consumer(0, join(&n.to_string(), &[]), String::new()).expect("below the limit");
     }
     assert!(matches!(seat.beat(&join("one more", &["t"])), Err(Refused::Full { .. })));
 }
@@ -309,7 +309,7 @@ fn revocation_deadline_resets_for_each_revocation() {
     assert_eq!(member.revoking, slots(7, [2]));
     member.revoke_by_ms = Some(20_000);
     member.target = slots(7, 0..1);
-    assert!(!member.reconcile(&id, 2, None, &mut owners), "it has not given up the first yet");
+    assert!(!member.reconcile(&id, 2, None, &mut owners), "the first revocation is still pending");
     assert_eq!(member.revoke_by_ms, Some(20_000));
     assert!(member.reconcile(&id, 2, Some(&slots(7, 0..2)), &mut owners));
     assert_eq!((member.revoking, member.revoke_by_ms), (slots(7, [1]), None));

@@ -71,9 +71,9 @@ fn session_checks_epochs_and_applies_changes() {
     assert_eq!(go(&mut kept, &pool, &asks(0, -1, &[("a", 0, 5)], &[])), Ok(vec![]), "without one");
     assert_eq!(go(&mut kept, &pool, &asks(0, 0, &[("a", 0, 5), ("b", 1, 6)], &[])), Ok(vec![at("a", 0, 5), at("b", 1, 6)]));
     assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])), Ok(vec![at("a", 0, 5), at("b", 1, 6)]), "as before");
-    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])).err(), WRONG_EPOCH, "it was there already");
-    assert_eq!(go(&mut kept, &pool, &asks(7, 3, &[], &[])).err(), WRONG_EPOCH, "one is missing");
-    assert_eq!(go(&mut kept, &pool, &asks(8, 2, &[], &[])).err(), NOT_FOUND, "it is another one");
+    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])).err(), WRONG_EPOCH, "a repeated epoch");
+    assert_eq!(go(&mut kept, &pool, &asks(7, 3, &[], &[])).err(), WRONG_EPOCH, "a skipped epoch");
+    assert_eq!(go(&mut kept, &pool, &asks(8, 2, &[], &[])).err(), NOT_FOUND, "a different session id");
     let changed = asks(7, 2, &[("a", 0, 9), ("c", 0, 1)], &[("b", 1), ("b", 2), ("nowhere", 0)]);
     assert_eq!(go(&mut kept, &pool, &changed), Ok(vec![at("a", 0, 9), at("c", 0, 1)]));
     kept.as_mut().expect("it is kept").epoch = i32::MAX;
@@ -96,30 +96,30 @@ fn unchanged_partitions_are_omitted_and_read_ones_move_last() {
     let session = kept.as_mut().expect("it is kept");
     let turns = |session: &Session| session.row().map(|(turn, topic, at)| (turn, name_of(topic), at.partition)).collect::<Vec<_>>();
     let [first, second, third] = [0, 1, 2];
-    assert!([first, second, third].map(|turn| session.note(turn, &read(0, 5))).iter().all(|told| *told), "nothing was told before");
+    assert!([first, second, third].map(|turn| session.note(turn, &read(0, 5))).iter().all(|told| *told), "the first response includes all partitions");
     assert!(![first, second, third].map(|turn| session.note(turn, &read(0, 5))).iter().any(|told| *told));
-    assert!(session.note(second, &read(10, 5)), "records are told");
+    assert!(session.note(second, &read(10, 5)), "records are always included");
     assert_eq!(turns(session), [(0, "t".into(), 0), (2, "u".into(), 0), (3, "t".into(), 1)]);
     assert!(session.note(first, &read(0, 6)) && !session.note(first, &read(0, 6)), "the end has moved");
-    assert!(session.note(first, &FetchedPartition { log_start_offset: 2, ..read(0, 6) }), "the start has");
+    assert!(session.note(first, &FetchedPartition { log_start_offset: 2, ..read(0, 6) }), "the start has moved");
     assert!(session.note(first, &FetchedPartition { last_stable_offset: 5, log_start_offset: 2, ..read(0, 6) }));
     let failed = FetchedPartition { error_code: 6, ..read(0, -1) };
-    assert!(session.note(first, &failed) && session.note(first, &failed), "a failure is told each time");
-    assert!(session.note(first, &read(0, 6)) && !session.note(first, &read(0, 6)), "and once that it is over");
+    assert!(session.note(first, &failed) && session.note(first, &failed), "an error is reported every time");
+    assert!(session.note(first, &read(0, 6)) && !session.note(first, &read(0, 6)), "recovery is reported once");
     assert!(session.note(first, &FetchedPartition { preferred_read_replica: 2, ..read(0, 6) }));
-    assert!(session.note(99, &read(0, 1)), "whatever is not in it");
+    assert!(session.note(99, &read(0, 1)), "an unknown partition is included");
 }
 
 #[test]
 fn no_session_without_memory() {
     let (pool, mut kept) = (Pool::new(4 * 1024), None);
     let many: Vec<(&str, i32, i64)> = (0..100).map(|n| ("t", n, 0)).collect();
-    assert_eq!(go(&mut kept, &pool, &asks(0, 0, &many, &[])), Ok(vec![]), "it says all each time");
+    assert_eq!(go(&mut kept, &pool, &asks(0, 0, &many, &[])), Ok(vec![]), "falls back to full fetches");
     assert_eq!(pool.used(), 0);
     go(&mut kept, &pool, &asks(0, 0, &many[..4], &[])).expect("begun");
     assert!(kept.is_some() && pool.used() > 0);
     let mut other = None;
-    assert_eq!(go(&mut other, &pool, &asks(0, 0, &many[..15], &[])), Ok(vec![]), "another connection has no room");
+    assert_eq!(go(&mut other, &pool, &asks(0, 0, &many[..15], &[])), Ok(vec![]), "no memory is left for another connection");
     assert_eq!(go(&mut kept, &pool, &asks(7, 1, &many, &[])).err(), NOT_FOUND, "it grows too large, and is over");
     assert!(kept.is_none() && pool.used() == 0);
 }

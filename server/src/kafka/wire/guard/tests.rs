@@ -257,7 +257,7 @@ fn default_requests_pass_and_truncations_fail() {
             assert!(check(schema.key, version, &body.slice(..n)).is_err(), "{} {version}: {n} of {} bytes", schema.name, body.len());
         }
     }
-    assert_eq!(mute, [], "versions that cannot say the default request");
+    assert_eq!(mute, [], "versions that cannot encode the default request");
 }
 
 #[test]

@@ -164,7 +164,7 @@ fn mutated_requests_are_rejected_or_decoded() {
 #[test]
 fn versions_that_are_advertised_only_are_refused() {
     for version in [0, 1, 2, PRODUCE.max + 1] {
-        let refused = ProduceRequest::read(Bytes::new(), version).expect_err("not spoken");
+        let refused = ProduceRequest::read(Bytes::new(), version).expect_err("unsupported version");
         assert_eq!(refused, WireError::Version { name: "Produce", version, min: 3, max: 13 });
     }
 }

@@ -5,7 +5,7 @@ use kafka_protocol::messages::ApiKey;
 fn api_table_is_sorted_by_key_and_matches_kafka() {
     assert!(ALL.is_sorted_by_key(|api| api.key));
     for row in ALL {
-        let theirs = ApiKey::try_from(row.key).expect("a key of Kafka's");
+        let theirs = ApiKey::try_from(row.key).expect("known Kafka API key");
         let range = theirs.valid_versions();
         // SaslHandshake v0 is followed by raw SASL bytes without a request header.
         let oldest = if *row == SASL_HANDSHAKE { 1 } else { range.min };

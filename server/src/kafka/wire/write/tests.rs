@@ -17,7 +17,7 @@ fn default_values_leave_no_tagged_field() {
 }
 
 #[test]
-#[should_panic(expected = "they go by their numbers")]
+#[should_panic(expected = "tags must be ascending")]
 fn tagged_fields_out_of_order_panic() {
     Writer::new(true).tags(|tags| {
         tags.put(1, 1, 0, Writer::i32);
@@ -35,14 +35,14 @@ fn large_records_are_not_copied() {
     let bytes = w.len();
     let pieces = w.finish_frame();
     assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [4 + 2 + 100, 5000, 5000, 100 + 2]);
-    assert_eq!(pieces[1].as_ptr(), large.as_ptr(), "it was copied");
+    assert_eq!(pieces[1].as_ptr(), large.as_ptr(), "the large slice was copied");
     let all = Bytes::from(pieces.concat());
     assert_eq!(all.len(), bytes);
     assert_eq!(all[..4], (bytes as i32 - 4).to_be_bytes());
     let mut r = Reader::new(all.slice(4..), true);
-    assert_eq!(r.nullable_bytes("records").expect("sound"), Some(Bytes::from([&small[..], &large, &large, &small].concat())));
-    assert_eq!(r.nullable_bytes("records").expect("sound"), None);
-    assert_eq!(r.nullable_bytes("records").expect("sound"), Some(Bytes::new()));
+    assert_eq!(r.nullable_bytes("records").expect("valid encoding"), Some(Bytes::from([&small[..], &large, &large, &small].concat())));
+    assert_eq!(r.nullable_bytes("records").expect("valid encoding"), None);
+    assert_eq!(r.nullable_bytes("records").expect("valid encoding"), Some(Bytes::new()));
     assert_eq!(r.left(), 0, "all was read");
 }
 
@@ -62,7 +62,7 @@ fn legacy_string_is_truncated_at_char_boundary() {
     let mut w = Writer::new(false);
     w.string(&text);
     let mut r = Reader::new(Bytes::from(w.finish().concat()), false);
-    let cut = r.string("text").expect("sound");
+    let cut = r.string("text").expect("valid encoding");
     assert_eq!(cut.len(), LEGACY_STRING_BYTES_MAX);
     assert!(text.starts_with(&*cut));
     let mut w = Writer::new(true);
