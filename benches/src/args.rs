@@ -5,8 +5,8 @@
 mod compare;
 mod moves;
 
-pub use compare::{Client, CompareArgs, Rival};
-pub use moves::{GroupsArgs, Many, Move, MovesArgs};
+pub use compare::{Client, CompareArgs, OtherSystem};
+pub use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
 
 use crate::units;
 use clap::{Args, Subcommand, ValueEnum};
@@ -86,7 +86,7 @@ pub struct LoadArgs {
     pub work: WorkArgs,
     /// Rate and duration options.
     #[command(flatten)]
-    pub pace: PaceArgs,
+    pub pace: RateArgs,
     /// Output options.
     #[command(flatten)]
     pub out: OutArgs,
@@ -179,7 +179,7 @@ pub struct WorkArgs {
 /// Rate and duration options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Pace")]
-pub struct PaceArgs {
+pub struct RateArgs {
     /// Batches per second, one step per value; `70%` is relative to full speed [default: full speed]
     #[arg(long, value_delimiter = ',', value_name = "RATE")]
     pub rate: Vec<Rate>,

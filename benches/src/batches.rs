@@ -85,13 +85,13 @@ impl Shape {
 
     /// Returns whether a timestamp can be written into an encoded batch.
     #[must_use]
-    pub fn takes_stamps(&self) -> bool {
+    pub fn supports_stamps(&self) -> bool {
         self.compression == Codec::None && self.value_bytes >= STAMP_BYTES
     }
 
     /// Returns the number of distinct batches that a connection cycles through.
     #[must_use]
-    pub fn pool(&self) -> usize {
+    pub fn pool_size(&self) -> usize {
         (POOL_BYTES / (self.records * self.value_bytes).max(1)).clamp(2, POOL_BATCHES_MAX)
     }
 

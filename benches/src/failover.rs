@@ -32,13 +32,13 @@ const UNACKED_MAX: usize = 100_000;
 /// Initial retry backoff when `--backoff-max` is set.
 const BACKOFF: Duration = Duration::from_millis(50);
 /// Time allowed for the cluster to become healthy.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time to wait for writes to resume.
 const GAP_MAX: Duration = Duration::from_secs(60);
 /// Delay from a healthy cluster to the kill, in milliseconds.
-const CALM_MS: std::ops::Range<u64> = 500..1500;
+const KILL_DELAY_MS: std::ops::Range<u64> = 500..1500;
 /// Targets for the p50 and p99 gap at default settings.
-const WANTED: (Duration, Duration) = (Duration::from_millis(600), Duration::from_millis(1500));
+const TARGET: (Duration, Duration) = (Duration::from_millis(600), Duration::from_millis(1500));
 
 /// Runs the failover benchmark. The servers are terminated afterwards, even on failure.
 pub(crate) fn run(args: &FailoverArgs, common: &Common) -> Result<()> {
@@ -80,14 +80,14 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
         disk_reserve: None,
     };
     let mut cluster = Cluster::start(&spec, scratch.path(), None).await?;
-    cluster.whole(WHOLE_TIMEOUT).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     let servers = cluster.addresses().join(",");
     let admin = Client::connect(&servers).await?.admin();
     admin.create_topic(NewTopic::new(TOPIC).partitions(u32::try_from(args.partitions)?)).await?;
-    cluster.whole(WHOLE_TIMEOUT).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     let shared = Shared::new(Mutex::new(Watch { killed: None, acked: vec![None; args.partitions] }));
     // Dropping the sender stops the writers.
-    let (going, goes) = watch::channel(());
+    let (stop_tx, stop_rx) = watch::channel(());
     let mut writers = JoinSet::new();
     for partition in 0..args.partitions {
         let mut client = Client::builder().bootstrap(&servers).client_id(format!("writer-{partition}"));
@@ -95,20 +95,20 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
             client = client.backoff(BACKOFF.min(max), max);
         }
         let client = client.connect().await?;
-        writers.spawn(writer(client, partition, args.every, Arc::clone(&shared), goes.clone()));
+        writers.spawn(writer(client, partition, args.every, Arc::clone(&shared), stop_rx.clone()));
     }
-    let mut dice = SmallRng::from_os_rng();
+    let mut rng = SmallRng::from_os_rng();
     let mut summary = Summary::default();
     for round in 0..args.rounds {
         tokio::select! {
-            done = one(&mut cluster, &shared, &mut dice, &mut summary) => done.with_context(|| format!("round {}", round + 1))?,
+            done = run_round(&mut cluster, &shared, &mut rng, &mut summary) => done.with_context(|| format!("round {}", round + 1))?,
             Some(ended) = writers.join_next() => ended.context("a writer")??,
         }
         if !common.quiet && (round + 1) % 10 == 0 {
             eprintln!("{} rounds", round + 1);
         }
     }
-    drop((going, goes));
+    drop((stop_tx, stop_rx));
     while let Some(ended) = timeout(GAP_MAX, writers.join_next()).await.context("timed out waiting for a writer to stop")? {
         ended.context("a writer")??;
     }
@@ -117,18 +117,18 @@ async fn measure(args: &FailoverArgs, common: &Common, scratch: &Scratch) -> Res
 }
 
 /// Kills a leader, waits for writes to resume and restores the cluster.
-async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summary: &mut Summary) -> Result<()> {
-    sleep(Duration::from_millis(dice.random_range(CALM_MS))).await;
+async fn run_round(cluster: &mut Cluster, shared: &Shared, rng: &mut SmallRng, summary: &mut Summary) -> Result<()> {
+    sleep(Duration::from_millis(rng.random_range(KILL_DELAY_MS))).await;
     let leaders = cluster.leaders(TOPIC).await?;
-    let victim = leaders[dice.random_range(0..leaders.len())];
+    let victim = leaders[rng.random_range(0..leaders.len())];
     let killed = Instant::now();
     *shared.lock().expect("no code panics while holding this lock") = Watch { killed: Some(killed), acked: vec![None; leaders.len()] };
     cluster.kill(victim).await?;
-    let mut led = None;
+    let mut elected = None;
     let acked = loop {
         sleep(Duration::from_millis(10)).await;
-        if led.is_none() && cluster.leaders(TOPIC).await.is_ok_and(|leaders| !leaders.contains(&victim)) {
-            led = Some(killed.elapsed());
+        if elected.is_none() && cluster.leaders(TOPIC).await.is_ok_and(|leaders| !leaders.contains(&victim)) {
+            elected = Some(killed.elapsed());
         }
         let acked = shared.lock().expect("no code panics while holding this lock").acked.clone();
         match acked.iter().copied().collect::<Option<Vec<Instant>>>() {
@@ -141,21 +141,21 @@ async fn one(cluster: &mut Cluster, shared: &Shared, dice: &mut SmallRng, summar
         }
     };
     // If writes resumed before a metadata poll showed the new leaders, now is the best estimate.
-    summary.led.push(led.unwrap_or_else(|| killed.elapsed()));
+    summary.elected.push(elected.unwrap_or_else(|| killed.elapsed()));
     for (leader, acked) in leaders.iter().zip(acked) {
         let gaps = if *leader == victim { &mut summary.gaps } else { &mut summary.others };
         gaps.push(acked - killed);
     }
     summary.rounds += 1;
     let restarted = Instant::now();
-    cluster.up().await?;
-    cluster.whole(WHOLE_TIMEOUT).await?;
-    summary.whole.push(restarted.elapsed());
+    cluster.start_all().await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
+    summary.healthy.push(restarted.elapsed());
     Ok(())
 }
 
 /// Sends to one partition at a fixed rate until stopped.
-async fn writer(client: Client, partition: usize, every: Duration, shared: Shared, mut goes: watch::Receiver<()>) -> Result<()> {
+async fn writer(client: Client, partition: usize, every: Duration, shared: Shared, mut stop_rx: watch::Receiver<()>) -> Result<()> {
     let producer = client.producer().acks(Acks::All).build().await?;
     let (sent, acks) = mpsc::channel(UNACKED_MAX);
     let sending = async move {
@@ -165,13 +165,13 @@ async fn writer(client: Client, partition: usize, every: Duration, shared: Share
             tokio::select! {
                 _ = ticks.tick() => {}
                 // Completes only when the sender is dropped.
-                _ = goes.changed() => return Ok(()),
+                _ = stop_rx.changed() => return Ok(()),
             }
             let delivery = send(&producer, partition).await?;
             sent.send(delivery).await.context("the ack receiver has stopped")?;
         }
     };
-    tokio::try_join!(sending, listen(acks, partition, &shared)).map(drop)
+    tokio::try_join!(sending, receive_acks(acks, partition, &shared)).map(drop)
 }
 
 async fn send(producer: &Producer, partition: usize) -> Result<(Instant, Delivery)> {
@@ -182,7 +182,7 @@ async fn send(producer: &Producer, partition: usize) -> Result<(Instant, Deliver
 }
 
 /// Waits for the acks, which come in order.
-async fn listen(mut acks: mpsc::Receiver<(Instant, Delivery)>, partition: usize, shared: &Shared) -> Result<()> {
+async fn receive_acks(mut acks: mpsc::Receiver<(Instant, Delivery)>, partition: usize, shared: &Shared) -> Result<()> {
     while let Some((sent, delivery)) = acks.recv().await {
         delivery.await.with_context(|| format!("a record of partition {partition}"))?;
         let mut watch = shared.lock().expect("no code panics while holding this lock");
@@ -201,27 +201,27 @@ struct Summary {
     /// Gaps of the other partitions.
     others: Vec<Duration>,
     /// Time until a surviving node reports new leaders for all partitions of the killed node.
-    led: Vec<Duration>,
+    elected: Vec<Duration>,
     /// Time from the restart of the killed node until the cluster is healthy.
-    whole: Vec<Duration>,
+    healthy: Vec<Duration>,
 }
 
 /// Percentiles of a set of durations, in seconds.
 #[derive(Debug, Serialize)]
-struct Spread {
+struct Percentiles {
     count: usize,
     p50_s: f64,
     p99_s: f64,
     max_s: f64,
 }
 
-impl Spread {
+impl Percentiles {
     fn of(times: &[Duration]) -> Self {
         let mut sorted = times.to_vec();
         sorted.sort_unstable();
         // Nearest-rank percentile.
         let at =
-            |share: f64| sorted.get(((sorted.len() as f64 * share).ceil() as usize).saturating_sub(1)).map_or(0.0, Duration::as_secs_f64);
+            |quantile: f64| sorted.get(((sorted.len() as f64 * quantile).ceil() as usize).saturating_sub(1)).map_or(0.0, Duration::as_secs_f64);
         Self { count: sorted.len(), p50_s: at(0.5), p99_s: at(0.99), max_s: at(1.0) }
     }
 
@@ -233,11 +233,11 @@ impl Spread {
 impl Summary {
     /// Prints the report to standard output.
     fn print(&self, json: bool) -> Result<()> {
-        let (gaps, others) = (Spread::of(&self.gaps), Spread::of(&self.others));
-        let (led, whole) = (Spread::of(&self.led), Spread::of(&self.whole));
-        let is_met = gaps.p50_s < WANTED.0.as_secs_f64() && gaps.p99_s < WANTED.1.as_secs_f64();
+        let (gaps, others) = (Percentiles::of(&self.gaps), Percentiles::of(&self.others));
+        let (elected, healthy) = (Percentiles::of(&self.elected), Percentiles::of(&self.healthy));
+        let is_met = gaps.p50_s < TARGET.0.as_secs_f64() && gaps.p99_s < TARGET.1.as_secs_f64();
         let text = if json {
-            let value = serde_json::json!({ "rounds": self.rounds, "gap": gaps, "gap_elsewhere": others, "led": led, "whole": whole, "is_met": is_met });
+            let value = serde_json::json!({ "rounds": self.rounds, "gap": gaps, "gap_elsewhere": others, "led": elected, "whole": healthy, "is_met": is_met });
             value.to_string()
         } else {
             format!(
@@ -245,10 +245,10 @@ impl Summary {
                 self.rounds,
                 gaps.text(),
                 others.text(),
-                led.text(),
-                whole.text(),
-                WANTED.0,
-                WANTED.1,
+                elected.text(),
+                healthy.text(),
+                TARGET.0,
+                TARGET.1,
                 if is_met { "met" } else { "not met" }
             )
         };

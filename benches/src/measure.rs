@@ -92,12 +92,12 @@ pub struct Slot {
     pub p99_ns: u64,
 }
 
-struct Counting {
+struct SlotRecorder {
     slot: Slot,
     latency: Histogram<u64>,
 }
 
-impl Counting {
+impl SlotRecorder {
     fn new() -> Self {
         let latency = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).expect("valid histogram bounds");
         Self { slot: Slot::default(), latency }
@@ -116,7 +116,7 @@ pub struct Recorder {
     from: Instant,
     to: Instant,
     slot_len: Duration,
-    slots: Vec<Counting>,
+    slots: Vec<SlotRecorder>,
     latency: Histogram<u64>,
     total: Totals,
 }
@@ -168,14 +168,14 @@ impl Recorder {
     }
 
     /// Returns the slot at `since` after the window start, creating missing slots.
-    fn slot(&mut self, since: Duration) -> &mut Counting {
+    fn slot(&mut self, since: Duration) -> &mut SlotRecorder {
         let mut at = (since.as_nanos() / self.slot_len.as_nanos()) as usize;
         while at >= SLOTS_MAX as usize {
             self.fold();
             at /= 2;
         }
         while self.slots.len() <= at {
-            self.slots.push(Counting::new());
+            self.slots.push(SlotRecorder::new());
         }
         &mut self.slots[at]
     }
@@ -193,7 +193,7 @@ impl Recorder {
     }
 
     /// Counts a request towards throughput if it completed inside the window.
-    pub fn ended(&mut self, now: Instant, latency: Duration, records: u64, bytes: u64) {
+    pub fn record_completion(&mut self, now: Instant, latency: Duration, records: u64, bytes: u64) {
         let Some(since) = now.checked_duration_since(self.from) else { return };
         if now >= self.to {
             return;
@@ -207,7 +207,7 @@ impl Recorder {
     }
 
     /// Records a request's latency if its intended send time is inside the window.
-    pub fn took(&mut self, intended: Instant, latency: Duration) {
+    pub fn record_latency(&mut self, intended: Instant, latency: Duration) {
         if intended >= self.from && intended < self.to {
             record(&mut self.latency, latency);
         }
@@ -241,7 +241,7 @@ impl Recorder {
     #[must_use]
     pub fn series(&self) -> Vec<Slot> {
         let length = self.to - self.from;
-        let sum = |(n, counting): (usize, &Counting)| {
+        let sum = |(n, counting): (usize, &SlotRecorder)| {
             let at = self.slot_len * n as u32;
             Slot {
                 at_s: at.as_secs_f64(),
@@ -252,7 +252,7 @@ impl Recorder {
             }
         };
         let planned = if length < OPEN_ENDED { length.as_nanos().div_ceil(self.slot_len.as_nanos()) as usize } else { 0 };
-        let none = Counting::new();
+        let none = SlotRecorder::new();
         let quiet = std::iter::repeat_n(&none, planned.saturating_sub(self.slots.len()));
         self.slots.iter().chain(quiet).enumerate().map(sum).collect()
     }

@@ -79,7 +79,7 @@ async fn serve(mut stream: TcpStream, port: u16, state: Arc<Mutex<State>>) -> an
         while let Some(frame) = decoder.decode(&mut buf)? {
             let stall = if frame.kind == Kind::Produce { state.lock().expect("no holder panics").stalls.pop() } else { None };
             tokio::time::sleep(stall.unwrap_or_default()).await;
-            let reply = answer(frame, port, &state).await?;
+            let reply = handle_request(frame, port, &state).await?;
             stream.write_all(&reply).await?;
         }
         if stream.read_buf(&mut buf).await? == 0 {
@@ -88,7 +88,7 @@ async fn serve(mut stream: TcpStream, port: u16, state: Arc<Mutex<State>>) -> an
     }
 }
 
-async fn answer(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow::Result<Bytes> {
+async fn handle_request(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow::Result<Bytes> {
     let (kind, id) = (frame.kind, frame.correlation);
     if kind == Kind::Fetch {
         return fetch(&frame, state).await;
@@ -119,12 +119,12 @@ async fn answer(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow::Result
             encode(kind, Flags::REPLY, id, &MetadataReply { endpoints: vec![endpoint], topics, ..MetadataReply::default() }, 0)
         }
         Kind::ListOffsets => {
-            let asked: ListOffsets = frame.message()?;
+            let request: ListOffsets = frame.message()?;
             let find = |p: &millpond_wire::messages::ListOffset| {
                 let offset = if p.time_ms == -1 { state.topics[&p.topic][p.partition as usize].end() } else { 0 };
                 ListedOffset { offset, ..ListedOffset::default() }
             };
-            encode(kind, Flags::REPLY, id, &ListOffsetsReply { results: asked.partitions.iter().map(find).collect() }, 0)
+            encode(kind, Flags::REPLY, id, &ListOffsetsReply { results: request.partitions.iter().map(find).collect() }, 0)
         }
         Kind::InitProducer => {
             state.producers += 1;
@@ -137,11 +137,11 @@ async fn answer(frame: Frame, port: u16, state: &Mutex<State>) -> anyhow::Result
 
 fn produce(mut frame: Frame, state: &mut State) -> anyhow::Result<ProduceReply> {
     let mut reply = ProduceReply::default();
-    for asked in frame.message::<Produce>()?.batches {
-        let mut batch = frame.payload.split_to(asked.len as usize);
+    for request in frame.message::<Produce>()?.batches {
+        let mut batch = frame.payload.split_to(request.len as usize);
         let header = check(&batch)?;
         let mut result = ProduceResult::default();
-        let partition = state.topics.get_mut(&asked.topic).and_then(|t| t.get_mut(asked.partition as usize));
+        let partition = state.topics.get_mut(&request.topic).and_then(|t| t.get_mut(request.partition as usize));
         let partition = partition.ok_or_else(|| anyhow::anyhow!("no such partition"))?;
         let sequence = partition.sequences.entry(header.producer_id).or_default();
         if state.overloaded > 0 {
@@ -161,18 +161,18 @@ fn produce(mut frame: Frame, state: &mut State) -> anyhow::Result<ProduceReply> 
 }
 
 async fn fetch(frame: &Frame, state: &Mutex<State>) -> anyhow::Result<Bytes> {
-    let asked: Fetch = frame.message()?;
-    let until = tokio::time::Instant::now() + Duration::from_millis(u64::from(asked.wait_ms_max));
+    let request: Fetch = frame.message()?;
+    let until = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.wait_ms_max));
     loop {
         let (mut reply, mut payload) = (FetchReply::default(), Vec::new());
-        for p in &asked.partitions {
+        for p in &request.partitions {
             let state = state.lock().expect("no holder panics");
             let Some(partition) = state.topics.get(&p.topic).and_then(|t| t.get(p.partition as usize)) else {
                 anyhow::bail!("no such partition")
             };
             let mut out = FetchedPartition { next_offset: p.offset, end_offset: partition.end(), ..FetchedPartition::default() };
             for (end, batch) in partition.batches.iter().filter(|(end, _)| *end > p.offset) {
-                if !payload.is_empty() && payload.len() + batch.len() > asked.bytes_max as usize {
+                if !payload.is_empty() && payload.len() + batch.len() > request.bytes_max as usize {
                     break;
                 }
                 payload.extend_from_slice(batch);

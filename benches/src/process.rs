@@ -49,7 +49,7 @@ impl Process {
     }
 
     /// Returns the exit status if the process has exited.
-    pub(crate) fn ended(&mut self) -> std::io::Result<Option<ExitStatus>> {
+    pub(crate) fn exit_status(&mut self) -> std::io::Result<Option<ExitStatus>> {
         self.0.try_wait()
     }
 
@@ -61,7 +61,7 @@ impl Process {
 
     /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn stop(mut self) -> Result<ExitStatus> {
-        sys::ask_to_stop(self.pid()?).context("sending SIGTERM")?;
+        sys::terminate(self.pid()?).context("sending SIGTERM")?;
         self.wait(STOP_TIMEOUT).await
     }
 

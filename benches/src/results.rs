@@ -6,7 +6,7 @@ use crate::{
     limit::Limit,
     machine::{device::Counters, facts::Facts},
     measure::{Latency, Slot, Totals},
-    server::{Placement, Used},
+    server::{Placement, ServerUsage},
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub struct Results {
     pub limits: Vec<Limit>,
     /// The comparison with another system, if one was run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compared: Option<compared::Compared>,
+    pub compared: Option<compared::Comparison>,
 }
 
 /// One run of load.
@@ -56,7 +56,7 @@ pub struct Run {
     /// Throughput and latency over time.
     pub series: Vec<Slot>,
     /// Resource usage of the server; `None` for an external server.
-    pub server: Option<Used>,
+    pub server: Option<ServerUsage>,
     /// CPU time of the load generator, in seconds.
     pub client_cpu_s: f64,
     /// Disk activity during the run, including that of other processes.
@@ -127,12 +127,12 @@ impl Value {
     /// Formats the value with its unit.
     #[must_use]
     pub fn show(self) -> String {
-        use crate::units::{show_count, show_ns, show_rate, three};
+        use crate::units::{show_count, show_ns, show_rate, show_number};
         match self {
             Self::BytesPerS(v) => show_rate(v),
             Self::AcksPerS(v) => format!("{} acks/s", show_count(v)),
             Self::Ns(v) => show_ns(v),
-            Self::Plain(v) => three(v),
+            Self::Plain(v) => show_number(v),
         }
     }
 }
@@ -140,14 +140,14 @@ impl Value {
 /// The target of a suite row.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Wanted {
+pub enum Target {
     /// The result is at least this.
     AtLeast(f64),
     /// The result is at most this.
     AtMost(f64),
 }
 
-impl Wanted {
+impl Target {
     /// Returns whether `result` meets the target.
     #[must_use]
     pub fn is_met(self, result: f64) -> bool {
@@ -181,7 +181,7 @@ pub struct Row {
     /// Formula of the result.
     pub how: String,
     /// The target.
-    pub wanted: Wanted,
+    pub wanted: Target,
     /// All repetitions.
     pub turns: Vec<Turn>,
     /// CPU utilization of the server during the runs, from 0 to 1.

@@ -167,7 +167,7 @@ impl Server {
     /// # Errors
     /// If the server does not exit in time or exits with an error.
     pub fn stop(mut self) -> Result<ServerSpec> {
-        sys::ask_to_stop(self.child.id()).context("sending SIGTERM to the server")?;
+        sys::terminate(self.child.id()).context("sending SIGTERM to the server")?;
         let until = Instant::now() + STOP_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().context("waiting for the server")? {
@@ -184,16 +184,16 @@ impl Server {
     ///
     /// # Errors
     /// If the server has exited.
-    pub fn look(&self) -> Result<Look> {
-        look(self.pid(), self.http, &self.spec.cpus)
+    pub fn sample(&self) -> Result<ServerSample> {
+        sample(self.pid(), self.http, &self.spec.cpus)
     }
 }
 
 /// Samples the resource usage and metrics of a server pinned to `cpus`.
-pub(crate) fn look(pid: u32, http: SocketAddr, cpus: &[usize]) -> Result<Look> {
-    let process = Process::look(pid).context("reading the server's resource usage")?;
+pub(crate) fn sample(pid: u32, http: SocketAddr, cpus: &[usize]) -> Result<ServerSample> {
+    let process = Process::sample(pid).context("reading the server's resource usage")?;
     let busy_s = busy_s(cpus).context("reading CPU utilization")? / cpus.len().max(1) as f64;
-    Ok(Look { process, cpus_busy_s: Some(busy_s), metrics: scrape(http)? })
+    Ok(ServerSample { process, cpus_busy_s: Some(busy_s), metrics: scrape(http)? })
 }
 
 impl ServerSpec {
@@ -223,7 +223,7 @@ fn spawn_on(mut command: Command, cpus: &[usize]) -> std::io::Result<Child> {
 }
 
 fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
-    let (line, came) = mpsc::channel();
+    let (line, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let mut stdout = BufReader::new(stdout);
         let mut first = String::new();
@@ -233,7 +233,7 @@ fn first_line(stdout: impl Read + Send + 'static) -> Result<String> {
         // Drain the pipe so that the server never blocks on stdout.
         let _ = std::io::copy(&mut stdout, &mut std::io::sink());
     });
-    let read = came.recv_timeout(START_TIMEOUT).with_context(|| format!("waiting {START_TIMEOUT:?} for the server to become ready"))?;
+    let read = receiver.recv_timeout(START_TIMEOUT).with_context(|| format!("waiting {START_TIMEOUT:?} for the server to become ready"))?;
     read.context("reading server output")?.context("the server exited before it was ready")
 }
 
@@ -245,7 +245,7 @@ pub(crate) fn tail(log: &Path) -> String {
 
 /// A sample of the server's resource usage and metrics.
 #[derive(Clone, Debug, Default)]
-pub struct Look {
+pub struct ServerSample {
     /// Resource usage of the process.
     pub process: Process,
     /// Mean busy time of the server's CPUs in seconds; `None` if the server is not pinned.
@@ -296,16 +296,16 @@ fn get(at: SocketAddr, path: &str) -> Result<String> {
     stream.set_write_timeout(Some(SCRAPE_TIMEOUT))?;
     // With HTTP 1.0 the response is not chunked and ends when the connection closes.
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {at}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.take(64 << 20).read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("malformed HTTP response")?;
+    let mut response = String::new();
+    stream.take(64 << 20).read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("malformed HTTP response")?;
     ensure!(head.split(' ').nth(1) == Some("200"), "unexpected HTTP status: {}", head.lines().next().unwrap_or_default());
     Ok(body.to_owned())
 }
 
 /// The server's resource usage and activity during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Used {
+pub struct ServerUsage {
     /// Length of the sampled interval in seconds.
     pub seconds: f64,
     /// CPU time of all its threads, in seconds.
@@ -333,10 +333,10 @@ pub struct Used {
     pub reads: (f64, f64),
 }
 
-impl Used {
+impl ServerUsage {
     /// Returns the usage between two samples.
     #[must_use]
-    pub fn between(before: &Look, after: &Look, seconds: f64) -> Self {
+    pub fn between(before: &ServerSample, after: &ServerSample, seconds: f64) -> Self {
         let cpu = after.process.cpu.since(before.process.cpu);
         let zero = crate::machine::usage::Cpu::default();
         let thread = |(name, cpu): (&String, &crate::machine::usage::Cpu)| {
@@ -370,7 +370,7 @@ impl Used {
 
     /// Returns the utilization, from 0 to 1, of the server's CPUs if it is pinned, otherwise of its busiest thread.
     #[must_use]
-    pub fn fullness(&self) -> f64 {
+    pub fn utilization(&self) -> f64 {
         self.cpus_busy.unwrap_or_else(|| self.busiest_share())
     }
 

@@ -54,11 +54,11 @@ pub fn show_ns(ns: f64) -> String {
     if ns < 1e3 {
         format!("{ns:.0} ns")
     } else if ns < 1e6 {
-        format!("{} µs", three(ns / 1e3))
+        format!("{} µs", show_number(ns / 1e3))
     } else if ns < 1e9 {
-        format!("{} ms", three(ns / 1e6))
+        format!("{} ms", show_number(ns / 1e6))
     } else {
-        format!("{} s", three(ns / 1e9))
+        format!("{} s", show_number(ns / 1e9))
     }
 }
 
@@ -66,11 +66,11 @@ pub fn show_ns(ns: f64) -> String {
 #[must_use]
 pub fn show_rate(bytes_per_s: f64) -> String {
     if bytes_per_s >= 1e9 {
-        format!("{} GB/s", three(bytes_per_s / 1e9))
+        format!("{} GB/s", show_number(bytes_per_s / 1e9))
     } else if bytes_per_s >= 1e6 {
-        format!("{} MB/s", three(bytes_per_s / 1e6))
+        format!("{} MB/s", show_number(bytes_per_s / 1e6))
     } else {
-        format!("{} kB/s", three(bytes_per_s / 1e3))
+        format!("{} kB/s", show_number(bytes_per_s / 1e3))
     }
 }
 
@@ -84,14 +84,14 @@ pub fn show_bytes(bytes: u64) -> String {
         value /= 1024.0;
         unit += 1;
     }
-    format!("{} {}", three(value), UNITS[unit])
+    format!("{} {}", show_number(value), UNITS[unit])
 }
 
 /// Formats a count with thousands separators, or in millions from ten million up.
 #[must_use]
 pub fn show_count(n: f64) -> String {
     if n >= 1e7 {
-        return format!("{} M", three(n / 1e6));
+        return format!("{} M", show_number(n / 1e6));
     }
     let digits = format!("{n:.0}");
     let mut out = String::new();
@@ -106,7 +106,7 @@ pub fn show_count(n: f64) -> String {
 
 /// Formats a value with about three significant digits, keeping all integer digits.
 #[must_use]
-pub fn three(value: f64) -> String {
+pub fn show_number(value: f64) -> String {
     if value == 0.0 || value >= 100.0 {
         format!("{value:.0}")
     } else if value >= 10.0 {

@@ -1,7 +1,7 @@
 //! Administration of topics, offsets, consumer groups, quotas and users.
 
 use crate::{
-    client::{Client, Repeat, Tries},
+    client::{Client, RetryPolicy, RetryState},
     error::{Error, Result},
     fetch::Isolation,
 };
@@ -126,7 +126,7 @@ impl Admin {
         // This id distinguishes a topic created by an attempt whose response was lost from one that already existed.
         let attempt = self.client.backoff().random_number();
         let request = |_, as_of| CreateTopic { as_of, attempt, ..topic.0.clone() };
-        let reply: TopicReply = self.by_what_is(&topic.0.name, &doing, Kind::CreateTopic, Repeat::Freely, request).await?;
+        let reply: TopicReply = self.request_with_metadata(&topic.0.name, &doing, Kind::CreateTopic, RetryPolicy::Always, request).await?;
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
@@ -157,7 +157,7 @@ impl Admin {
     pub async fn change_topic(&self, request: AlterTopic) -> Result<(TopicInfo, bool)> {
         let name = request.name.clone();
         let doing = format!("altering topic {name}");
-        let reply: TopicReply = self.client.ask(&doing, Kind::AlterTopic, &request, Repeat::Freely).await?;
+        let reply: TopicReply = self.client.request(&doing, Kind::AlterTopic, &request, RetryPolicy::Always).await?;
         Ok((reply.topic.unwrap_or_default(), reply.changed))
     }
 
@@ -166,7 +166,7 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn describe_cluster(&self) -> Result<DescribeClusterReply> {
-        self.client.ask("describing the cluster", Kind::DescribeCluster, &DescribeCluster {}, Repeat::Freely).await
+        self.client.request("describing the cluster", Kind::DescribeCluster, &DescribeCluster {}, RetryPolicy::Always).await
     }
 
     /// Changes a node's state and returns once the cluster has recorded the change.
@@ -175,7 +175,7 @@ impl Admin {
     /// If the node does not exist, or is to be removed while it still hosts replicas.
     pub async fn alter_node(&self, node_id: u64, change: NodeChange) -> Result<()> {
         let request = AlterNode { node_id, change: change as i32 };
-        let _: Done = self.client.ask(&format!("changing node {node_id}"), Kind::AlterNode, &request, Repeat::Freely).await?;
+        let _: Done = self.client.request(&format!("changing node {node_id}"), Kind::AlterNode, &request, RetryPolicy::Always).await?;
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl Admin {
     /// # Errors
     /// If the meta group has no leader in time.
     pub async fn rebalance(&self, dry_run: bool) -> Result<RebalanceReply> {
-        self.client.ask("rebalancing", Kind::Rebalance, &Rebalance { dry_run }, Repeat::Freely).await
+        self.client.request("rebalancing", Kind::Rebalance, &Rebalance { dry_run }, RetryPolicy::Always).await
     }
 
     /// Deletes a topic and all its records. With `if_exists`, a missing topic is not an error.
@@ -195,27 +195,27 @@ impl Admin {
     /// [`Code::UnknownTopic`] if the topic does not exist.
     pub async fn delete_topic(&self, name: &str, if_exists: bool) -> Result<()> {
         let doing = format!("deleting topic {name}");
-        let repeat = if if_exists { Repeat::Freely } else { Repeat::IfUnsent };
+        let repeat = if if_exists { RetryPolicy::Always } else { RetryPolicy::IfUnsent };
         let request = |topic_id, _| DeleteTopic { name: name.into(), if_exists, topic_id: Some(topic_id) };
-        let _: Done = self.by_what_is(name, &doing, Kind::DeleteTopic, repeat, request).await?;
+        let _: Done = self.request_with_metadata(name, &doing, Kind::DeleteTopic, repeat, request).await?;
         Ok(())
     }
 
     /// Sends a request built from the topic's current id (0 if it does not exist) and the catalog epoch. Retries with fresh metadata if they are outdated.
-    async fn by_what_is<Q: Message, A: Message + Default>(
+    async fn request_with_metadata<Q: Message, A: Message + Default>(
         &self,
         name: &str,
         doing: &str,
         kind: Kind,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         request: impl Fn(u64, u64) -> Q,
     ) -> Result<A> {
         let (began, mut failures) = (Instant::now(), 0);
         loop {
             let MetadataReply { topics, epoch, .. } = self.client.metadata(&[name]).await?;
             let known = topics.iter().find(|t| t.name == name && t.failure.is_none());
-            let asked = request(known.map_or(0, |t| t.topic_id), epoch);
-            match self.client.ask(doing, kind, &asked, repeat).await {
+            let message = request(known.map_or(0, |t| t.topic_id), epoch);
+            match self.client.request(doing, kind, &message, repeat).await {
                 Err(error) if error.code() == Some(Code::Outdated) && began.elapsed() < self.client.api_timeout() => {
                     failures += 1;
                     tokio::time::sleep(self.client.backoff().after(failures)).await;
@@ -230,7 +230,7 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_topics(&self, internal: bool) -> Result<Vec<TopicInfo>> {
-        Ok(self.client.ask_metadata(Metadata { topics: Vec::new(), internal, rack: String::new() }).await?.topics)
+        Ok(self.client.request_metadata(Metadata { topics: Vec::new(), internal, rack: String::new() }).await?.topics)
     }
 
     /// Returns a topic's settings, the location and offset range of each partition, and the endpoints that the partitions refer to.
@@ -264,11 +264,11 @@ impl Admin {
     /// As [`Admin::list_offsets`].
     pub async fn list_offsets_by(&self, isolation: Isolation, topic: &str, partitions: &[(u32, OffsetSpec)]) -> Result<Vec<FoundOffset>> {
         let doing = format!("looking up offsets of {topic}");
-        let mut tries = Tries::new(&doing, self.client.api_timeout(), Repeat::Freely);
+        let mut tries = RetryState::new(&doing, self.client.api_timeout(), RetryPolicy::Always);
         loop {
             match self.try_list_offsets(&doing, isolation, topic, partitions).await {
                 Ok(found) => return Ok(found),
-                Err(error) => self.client.pause(&mut tries, error).await?,
+                Err(error) => self.client.wait_before_retry(&mut tries, error).await?,
             }
         }
     }
@@ -283,7 +283,7 @@ impl Admin {
     ) -> Result<Vec<FoundOffset>> {
         let mut found = vec![FoundOffset { offset: 0, time_ms: None }; partitions.len()];
         // Split into chunks to stay within the message size limit.
-        for (n, some) in partitions.chunks(OFFSETS_PER_REQUEST).enumerate() {
+        for (n, chunk) in partitions.chunks(OFFSETS_PER_REQUEST).enumerate() {
             let one = |(partition, spec): &(u32, OffsetSpec)| ListOffset {
                 topic: topic.into(),
                 partition: *partition,
@@ -291,10 +291,10 @@ impl Admin {
                 committed: isolation.is_committed(),
                 leader_epoch: None,
             };
-            let request = ListOffsets { partitions: some.iter().map(one).collect() };
-            let reply: ListOffsetsReply = self.client.ask(doing, Kind::ListOffsets, &request, Repeat::Freely).await?;
-            if reply.results.len() != some.len() {
-                let what = format!("requested {} offsets, received {}", some.len(), reply.results.len());
+            let request = ListOffsets { partitions: chunk.iter().map(one).collect() };
+            let reply: ListOffsetsReply = self.client.request(doing, Kind::ListOffsets, &request, RetryPolicy::Always).await?;
+            if reply.results.len() != chunk.len() {
+                let what = format!("requested {} offsets, received {}", chunk.len(), reply.results.len());
                 return Err(Error::Protocol { doing: doing.into(), endpoint: "the server".into(), what });
             }
             for (at, result) in reply.results.into_iter().enumerate() {
@@ -323,7 +323,7 @@ impl Admin {
     pub async fn delete_records(&self, topic: &str, partition: u32, before: u64) -> Result<u64> {
         let request = DeleteRecords { topic: topic.into(), partition, before };
         let doing = format!("deleting records of {topic}-{partition}");
-        let reply: DeleteRecordsReply = self.client.ask(&doing, Kind::DeleteRecords, &request, Repeat::Freely).await?;
+        let reply: DeleteRecordsReply = self.client.request(&doing, Kind::DeleteRecords, &request, RetryPolicy::Always).await?;
         Ok(reply.start_offset)
     }
 
@@ -332,7 +332,7 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
-        let reply: ListGroupsReply = self.client.ask("listing groups", Kind::ListGroups, &ListGroups {}, Repeat::Freely).await?;
+        let reply: ListGroupsReply = self.client.request("listing groups", Kind::ListGroups, &ListGroups {}, RetryPolicy::Always).await?;
         Ok(reply.groups)
     }
 
@@ -342,7 +342,7 @@ impl Admin {
     /// [`Code::UnknownGroup`] if the group does not exist.
     pub async fn describe_group(&self, group: &str) -> Result<DescribeGroupReply> {
         let request = DescribeGroup { group: group.into() };
-        self.client.ask(&format!("describing group {group}"), Kind::DescribeGroup, &request, Repeat::Freely).await
+        self.client.request(&format!("describing group {group}"), Kind::DescribeGroup, &request, RetryPolicy::Always).await
     }
 
     /// Deletes an empty consumer group and its committed offsets.
@@ -351,7 +351,7 @@ impl Admin {
     /// If the group does not exist or has members.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let request = DeleteGroup { group: group.into() };
-        let _: Done = self.client.ask(&format!("deleting group {group}"), Kind::DeleteGroup, &request, Repeat::IfUnsent).await?;
+        let _: Done = self.client.request(&format!("deleting group {group}"), Kind::DeleteGroup, &request, RetryPolicy::IfUnsent).await?;
         Ok(())
     }
 
@@ -359,19 +359,19 @@ impl Admin {
     ///
     /// # Errors
     /// If the request times out.
-    pub async fn positions(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
+    pub async fn committed_offsets(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
         let request = FetchOffsets { group: group.into(), partitions: Vec::new() };
         let doing = format!("fetching committed offsets of group {group}");
-        let reply: FetchOffsetsReply = self.client.ask(&doing, Kind::FetchOffsets, &request, Repeat::Freely).await?;
-        Ok(reply.positions.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
+        let reply: FetchOffsetsReply = self.client.request(&doing, Kind::FetchOffsets, &request, RetryPolicy::Always).await?;
+        Ok(reply.offsets.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
 
     /// Sets the committed offsets of a group that has no members.
     ///
     /// # Errors
     /// If the group has members or a partition does not exist. A large commit is sent in chunks, and chunks before the failing one stay committed.
-    pub async fn commit_positions(&self, group: &str, positions: Vec<Position>) -> Result<()> {
-        commit(&self.client, group, "", 0, &positions).await
+    pub async fn commit_offsets(&self, group: &str, offsets: Vec<Position>) -> Result<()> {
+        commit(&self.client, group, "", 0, &offsets).await
     }
 
     /// Lists all quotas by client id. The empty id holds the default quota.
@@ -379,7 +379,7 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_quotas(&self) -> Result<Vec<AlterQuota>> {
-        let reply: ListQuotasReply = self.client.ask("listing quotas", Kind::ListQuotas, &ListQuotas {}, Repeat::Freely).await?;
+        let reply: ListQuotasReply = self.client.request("listing quotas", Kind::ListQuotas, &ListQuotas {}, RetryPolicy::Always).await?;
         Ok(reply.quotas)
     }
 
@@ -389,7 +389,7 @@ impl Admin {
     /// If the request times out.
     pub async fn alter_quota(&self, quota: AlterQuota) -> Result<()> {
         let doing = format!("setting the quota of {:?}", quota.client_id);
-        let _: Done = self.client.ask(&doing, Kind::AlterQuota, &quota, Repeat::Freely).await?;
+        let _: Done = self.client.request(&doing, Kind::AlterQuota, &quota, RetryPolicy::Always).await?;
         Ok(())
     }
 
@@ -398,7 +398,7 @@ impl Admin {
     /// # Errors
     /// If the request times out.
     pub async fn list_users(&self) -> Result<Vec<UserInfo>> {
-        let reply: ListUsersReply = self.client.ask("listing users", Kind::ListUsers, &ListUsers {}, Repeat::Freely).await?;
+        let reply: ListUsersReply = self.client.request("listing users", Kind::ListUsers, &ListUsers {}, RetryPolicy::Always).await?;
         Ok(reply.users)
     }
 
@@ -409,8 +409,8 @@ impl Admin {
     pub async fn alter_user(&self, user: AlterUser) -> Result<()> {
         let doing = format!("changing user {:?}", user.name);
         // Deletion is not idempotent: a retry would fail on the missing credential.
-        let repeat = if user.forget.is_empty() { Repeat::Freely } else { Repeat::IfUnsent };
-        let _: Done = self.client.ask(&doing, Kind::AlterUser, &user, repeat).await?;
+        let repeat = if user.forget.is_empty() { RetryPolicy::Always } else { RetryPolicy::IfUnsent };
+        let _: Done = self.client.request(&doing, Kind::AlterUser, &user, repeat).await?;
         Ok(())
     }
 }
@@ -418,16 +418,16 @@ impl Admin {
 /// Maximum number of offset lookups per request.
 const OFFSETS_PER_REQUEST: usize = 1_000;
 /// Maximum number of offsets per commit request.
-const POSITIONS_PER_COMMIT: usize = 500;
+const OFFSETS_PER_COMMIT: usize = 500;
 
 /// Commits offsets in chunks and returns the first failure.
-pub(crate) async fn commit(client: &Client, group: &str, member_id: &str, member_epoch: i64, positions: &[Position]) -> Result<()> {
+pub(crate) async fn commit(client: &Client, group: &str, member_id: &str, member_epoch: i64, offsets: &[Position]) -> Result<()> {
     let doing = format!("committing offsets of group {group}");
     let (committer, sequence) = client.next_commit();
-    for some in positions.chunks(POSITIONS_PER_COMMIT) {
-        let (group, member_id, positions) = (group.into(), member_id.into(), some.to_vec());
-        let request = CommitOffsets { group, member_id, member_epoch, positions, sequence, committer };
-        let reply: CommitOffsetsReply = client.ask(&doing, Kind::CommitOffsets, &request, Repeat::Freely).await?;
+    for chunk in offsets.chunks(OFFSETS_PER_COMMIT) {
+        let (group, member_id, offsets) = (group.into(), member_id.into(), chunk.to_vec());
+        let request = CommitOffsets { group, member_id, member_epoch, offsets, sequence, committer };
+        let reply: CommitOffsetsReply = client.request(&doing, Kind::CommitOffsets, &request, RetryPolicy::Always).await?;
         if let Some(failure) = reply.failures.into_iter().find_map(|f| f.failure) {
             return Err(Error::refused(&doing, failure));
         }

@@ -3,7 +3,7 @@
 use crate::{
     admin::Admin,
     backoff::Backoff,
-    conn::{Broken, Conn, ConnConfig},
+    conn::{ConnError, Conn, ConnConfig},
     consumer::ConsumerBuilder,
     error::{Effect, Error, Result},
     login::User,
@@ -29,7 +29,7 @@ use std::{
 use tokio::task::JoinSet;
 
 /// Delay before bootstrap also tries the next server while the previous one has not responded.
-const NEXT_SERVER_AFTER: Duration = Duration::from_millis(250);
+const BOOTSTRAP_STAGGER: Duration = Duration::from_millis(250);
 /// Default port of a server.
 pub const PORT_DEFAULT: u16 = 7400;
 
@@ -161,12 +161,12 @@ impl ClientBuilder {
             backoff,
             conns: Mutex::default(),
             cache: Cache::new(self.metadata_age_max),
-            turn: AtomicUsize::new(0),
+            endpoint_cursor: AtomicUsize::new(0),
             commits: AtomicU64::new(1),
             config: self,
         };
         let client = Client { inner: Arc::new(inner) };
-        client.first_contact().await?;
+        client.bootstrap_metadata().await?;
         Ok(client)
     }
 }
@@ -184,7 +184,7 @@ fn with_port(server: &str) -> String {
 
 /// The kind of traffic on a connection. Responses arrive in order, so slow requests get a separate connection to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum ConnKind {
     /// General requests.
     Control,
     /// Produced batches.
@@ -201,10 +201,10 @@ struct Inner {
     config: ClientBuilder,
     bootstrap: Vec<Arc<str>>,
     backoff: Backoff,
-    conns: Mutex<HashMap<(Arc<str>, Lane), Slot>>,
+    conns: Mutex<HashMap<(Arc<str>, ConnKind), Slot>>,
     cache: Cache,
     /// Index of the endpoint used for requests that any server can handle. Advances on failure.
-    turn: AtomicUsize,
+    endpoint_cursor: AtomicUsize,
     /// Random id that identifies this client in offset commits.
     committer: u64,
     /// Sequence number of offset commits. Lets the server distinguish a delayed commit from a newer one.
@@ -227,9 +227,9 @@ impl std::fmt::Debug for Client {
 
 /// Whether a request may be retried after its response was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetryPolicy {
     /// The request is read-only or idempotent.
-    Freely,
+    Always,
     /// The request is retried only if none of its bytes were sent.
     IfUnsent,
 }
@@ -276,7 +276,7 @@ impl Client {
     pub async fn metadata(&self, topics: &[&str]) -> Result<MetadataReply> {
         let topics = topics.iter().map(|t| (*t).to_owned()).collect();
         let request = wire::Metadata { topics, internal: false, rack: self.inner.config.rack.clone() };
-        self.ask_metadata(request).await
+        self.request_metadata(request).await
     }
 
     /// Total timeout of a call, including retries.
@@ -285,7 +285,7 @@ impl Client {
     }
 
     /// Whether `error` is returned immediately even though a retry might succeed.
-    pub(crate) fn returns_early(&self, error: &Error) -> bool {
+    pub(crate) fn fails_fast(&self, error: &Error) -> bool {
         self.inner.config.fail_on_full_disk && error.code() == Some(wire::Code::DiskFull)
     }
 
@@ -302,9 +302,9 @@ impl Client {
         &self.inner.backoff
     }
 
-    pub(crate) async fn ask_metadata(&self, request: wire::Metadata) -> Result<MetadataReply> {
-        let reply: MetadataReply = self.ask("fetching metadata", Kind::Metadata, &request, Repeat::Freely).await?;
-        self.inner.cache.learn(&reply);
+    pub(crate) async fn request_metadata(&self, request: wire::Metadata) -> Result<MetadataReply> {
+        let reply: MetadataReply = self.request("fetching metadata", Kind::Metadata, &request, RetryPolicy::Always).await?;
+        self.inner.cache.update(&reply);
         Ok(reply)
     }
 
@@ -335,9 +335,9 @@ impl Client {
     }
 
     /// Returns the shared connection to an endpoint, opening a new one if needed.
-    pub(crate) fn conn(&self, endpoint: &Arc<str>, lane: Lane) -> Conn {
+    pub(crate) fn conn(&self, endpoint: &Arc<str>, conn_kind: ConnKind) -> Conn {
         let mut conns = self.inner.conns.lock().expect("no code panics while it holds this lock");
-        let slot = conns.entry((Arc::clone(endpoint), lane));
+        let slot = conns.entry((Arc::clone(endpoint), conn_kind));
         let slot = slot.or_insert_with(|| Slot { conn: self.private_conn(endpoint, Duration::ZERO), failures: 0 });
         if !slot.conn.is_alive() {
             slot.failures = if slot.conn.was_connected() { 1 } else { slot.failures + 1 };
@@ -349,9 +349,9 @@ impl Client {
     }
 
     /// Aborts a pending reconnect to a previously failed endpoint, so that its queued requests fail immediately. Called when new metadata routes them elsewhere.
-    pub(crate) fn leave(&self, endpoint: &Arc<str>, lane: Lane) {
+    pub(crate) fn abort_reconnect(&self, endpoint: &Arc<str>, conn_kind: ConnKind) {
         let conns = self.inner.conns.lock().expect("no code panics while it holds this lock");
-        let failing = conns.get(&(Arc::clone(endpoint), lane)).filter(|slot| slot.failures > 0).map(|slot| slot.conn.clone());
+        let failing = conns.get(&(Arc::clone(endpoint), conn_kind)).filter(|slot| slot.failures > 0).map(|slot| slot.conn.clone());
         drop(conns);
         if let Some(conn) = failing {
             conn.abandon();
@@ -365,40 +365,40 @@ impl Client {
 
     /// Returns the cursor and the current endpoint for requests that any server can handle.
     fn any_endpoint(&self) -> (usize, Arc<str>) {
-        let turn = self.inner.turn.load(Ordering::Relaxed);
-        let learnt = self.inner.cache.endpoints();
-        let all = self.inner.bootstrap.len() + learnt.len();
-        let n = turn % all;
-        let endpoint = self.inner.bootstrap.get(n).unwrap_or_else(|| &learnt[n - self.inner.bootstrap.len()]);
-        (turn, Arc::clone(endpoint))
+        let cursor = self.inner.endpoint_cursor.load(Ordering::Relaxed);
+        let discovered = self.inner.cache.endpoints();
+        let all = self.inner.bootstrap.len() + discovered.len();
+        let n = cursor % all;
+        let endpoint = self.inner.bootstrap.get(n).unwrap_or_else(|| &discovered[n - self.inner.bootstrap.len()]);
+        (cursor, Arc::clone(endpoint))
     }
 
     /// Sends a request once to the current endpoint, and advances to the next endpoint on failure.
-    async fn try_any<Q: Message>(&self, kind: Kind, request: &Q) -> Result<Frame, Broken> {
-        let (turn, endpoint) = self.any_endpoint();
-        let replied = self.conn(&endpoint, Lane::Control).call(kind, request, &[], Duration::ZERO).await;
+    async fn try_any<Q: Message>(&self, kind: Kind, request: &Q) -> Result<Frame, ConnError> {
+        let (cursor, endpoint) = self.any_endpoint();
+        let replied = self.conn(&endpoint, ConnKind::Control).call(kind, request, &[], Duration::ZERO).await;
         if replied.is_err() {
-            let _ = self.inner.turn.compare_exchange(turn, turn.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed);
+            let _ = self.inner.endpoint_cursor.compare_exchange(cursor, cursor.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed);
         }
         replied
     }
 
     /// Sends a request to any server, retrying as the policy and the API timeout allow.
-    pub(crate) async fn ask<Q: Message, A: Message + Default>(&self, doing: &str, kind: Kind, request: &Q, repeat: Repeat) -> Result<A> {
-        let mut tries = Tries::new(doing, self.inner.config.api_timeout, repeat);
+    pub(crate) async fn request<Q: Message, A: Message + Default>(&self, doing: &str, kind: Kind, request: &Q, repeat: RetryPolicy) -> Result<A> {
+        let mut tries = RetryState::new(doing, self.inner.config.api_timeout, repeat);
         loop {
             let Some(replied) = tries.within(self.try_any(kind, request)).await else { return Err(tries.timed_out()) };
-            let failed = match replied.map_err(|broken| broken.error(doing)).and_then(|frame| answer(doing, &frame)) {
-                Ok(answer) => return Ok(answer),
+            let failed = match replied.map_err(|broken| broken.error(doing)).and_then(|frame| decode_response(doing, &frame)) {
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            self.pause(&mut tries, failed).await?;
+            self.wait_before_retry(&mut tries, failed).await?;
         }
     }
 
     /// Sleeps before the next attempt, or returns the error if no retry is allowed.
-    pub(crate) async fn pause(&self, tries: &mut Tries<'_>, failed: Error) -> Result<()> {
-        if self.returns_early(&failed) {
+    pub(crate) async fn wait_before_retry(&self, tries: &mut RetryState<'_>, failed: Error) -> Result<()> {
+        if self.fails_fast(&failed) {
             return Err(failed);
         }
         let wait = self.inner.backoff.after(tries.failures + 1).max(failed.retry_after());
@@ -410,27 +410,27 @@ impl Client {
     /// Requests metadata from the bootstrap servers until one responds. Fails immediately if all refuse the connection.
     ///
     /// Attempts run concurrently, [`BOOTSTRAP_STAGGER`] apart, because detecting a dead server can take the whole connect timeout.
-    async fn first_contact(&self) -> Result<()> {
+    async fn bootstrap_metadata(&self) -> Result<()> {
         const DOING: &str = "connecting";
         let request = wire::Metadata::default();
-        let mut asked = JoinSet::new();
+        let mut attempts = JoinSet::new();
         for (n, endpoint) in self.inner.bootstrap.iter().cloned().enumerate() {
             let (client, request) = (self.clone(), request.clone());
-            asked.spawn(async move {
-                tokio::time::sleep(NEXT_SERVER_AFTER * n as u32).await;
-                let mut replied = client.conn(&endpoint, Lane::Control).call(Kind::Metadata, &request, &[], Duration::ZERO).await;
+            attempts.spawn(async move {
+                tokio::time::sleep(BOOTSTRAP_STAGGER * n as u32).await;
+                let mut replied = client.conn(&endpoint, ConnKind::Control).call(Kind::Metadata, &request, &[], Duration::ZERO).await;
                 if replied.is_err() {
-                    replied = client.conn(&endpoint, Lane::Control).call(Kind::Metadata, &request, &[], Duration::ZERO).await;
+                    replied = client.conn(&endpoint, ConnKind::Control).call(Kind::Metadata, &request, &[], Duration::ZERO).await;
                 }
-                (n, replied.map_err(|broken| broken.error(DOING)).and_then(|frame| answer::<MetadataReply>(DOING, &frame)))
+                (n, replied.map_err(|broken| broken.error(DOING)).and_then(|frame| decode_response::<MetadataReply>(DOING, &frame)))
             });
         }
         let mut last = None;
-        while let Some(joined) = asked.join_next().await {
+        while let Some(joined) = attempts.join_next().await {
             match joined.expect("bootstrap tasks do not panic and are never aborted") {
                 (n, Ok(reply)) => {
-                    self.inner.turn.store(n, Ordering::Relaxed);
-                    self.inner.cache.learn(&reply);
+                    self.inner.endpoint_cursor.store(n, Ordering::Relaxed);
+                    self.inner.cache.update(&reply);
                     return Ok(());
                 }
                 (_, Err(error)) if error.is_retryable() => last = Some(error),
@@ -440,24 +440,24 @@ impl Client {
         // Wait for a server that is starting, but report an unreachable one immediately.
         match last {
             Some(error @ Error::Connect { .. }) => Err(error),
-            _ => self.ask_metadata(request).await.map(|_| ()),
+            _ => self.request_metadata(request).await.map(|_| ()),
         }
     }
 }
 
 /// Retry state of one call.
-pub(crate) struct Tries<'a> {
+pub(crate) struct RetryState<'a> {
     doing: &'a str,
     began: Instant,
     allowed: Duration,
-    repeat: Repeat,
+    repeat: RetryPolicy,
     failures: u32,
     last: Option<Error>,
     maybe_done: bool,
 }
 
-impl<'a> Tries<'a> {
-    pub(crate) fn new(doing: &'a str, allowed: Duration, repeat: Repeat) -> Self {
+impl<'a> RetryState<'a> {
+    pub(crate) fn new(doing: &'a str, allowed: Duration, repeat: RetryPolicy) -> Self {
         Self { doing, began: Instant::now(), allowed, repeat, failures: 0, last: None, maybe_done: false }
     }
 
@@ -474,7 +474,7 @@ impl<'a> Tries<'a> {
     pub(crate) fn failed(&mut self, error: Error, wait: Duration) -> Result<()> {
         self.failures += 1;
         let unknown = error.effect() == Effect::Unknown;
-        if !error.is_retryable() || (unknown && self.repeat == Repeat::IfUnsent) {
+        if !error.is_retryable() || (unknown && self.repeat == RetryPolicy::IfUnsent) {
             return Err(error);
         }
         self.maybe_done |= unknown;
@@ -493,13 +493,13 @@ impl<'a> Tries<'a> {
 }
 
 /// Decodes a response frame into its message, or into the error it carries.
-pub(crate) fn answer<A: Message + Default>(doing: &str, frame: &Frame) -> Result<A> {
-    let senseless =
+pub(crate) fn decode_response<A: Message + Default>(doing: &str, frame: &Frame) -> Result<A> {
+    let malformed =
         |e: millpond_wire::frame::FrameError| Error::Protocol { doing: doing.into(), endpoint: "the server".into(), what: e.to_string() };
     if frame.flags.is_failure() {
-        return Err(Error::refused(doing, frame.message::<Failure>().map_err(senseless)?));
+        return Err(Error::refused(doing, frame.message::<Failure>().map_err(malformed)?));
     }
-    frame.message().map_err(senseless)
+    frame.message().map_err(malformed)
 }
 
 #[cfg(test)]

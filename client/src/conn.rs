@@ -7,7 +7,7 @@
 use crate::{
     error::{Effect, Error},
     login::User,
-    opening::{self, Opened},
+    handshake::{self, Opened},
     tls::{Session, Tls},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -47,25 +47,25 @@ pub(crate) struct ConnConfig {
 
 /// The reason a connection closed or could not be established.
 #[derive(Clone, Debug)]
-pub(crate) struct End {
+pub(crate) struct CloseReason {
     why: Arc<str>,
     /// The server's error, if it rejected this client.
     refusal: Option<Arc<Failure>>,
 }
 
-impl From<String> for End {
+impl From<String> for CloseReason {
     fn from(why: String) -> Self {
         Self { why: why.into(), refusal: None }
     }
 }
 
-impl From<&str> for End {
+impl From<&str> for CloseReason {
     fn from(why: &str) -> Self {
         Self { why: why.into(), refusal: None }
     }
 }
 
-impl End {
+impl CloseReason {
     /// Creates the close reason for a client that the server rejected.
     pub(crate) fn refused(failure: Failure) -> Self {
         Self { why: format!("{} ({})", failure.message, failure.advice).into(), refusal: Some(Arc::new(failure)) }
@@ -74,21 +74,21 @@ impl End {
 
 /// A connection failure that left a request without a response.
 #[derive(Clone, Debug)]
-pub(crate) struct Broken {
+pub(crate) struct ConnError {
     pub(crate) endpoint: Arc<str>,
-    pub(crate) end: End,
+    pub(crate) reason: CloseReason,
     /// Whether any bytes of the request were written to the socket.
     pub(crate) written: bool,
     /// Whether the connection was ever established.
     pub(crate) connected: bool,
 }
 
-impl Broken {
+impl ConnError {
     pub(crate) fn error(self, doing: impl Into<String>) -> Error {
-        if let Some(failure) = self.end.refusal {
+        if let Some(failure) = self.reason.refusal {
             return Error::refused(doing, Arc::unwrap_or_clone(failure));
         }
-        let (doing, endpoint, why) = (doing.into(), self.endpoint.to_string(), self.end.why.to_string());
+        let (doing, endpoint, why) = (doing.into(), self.endpoint.to_string(), self.reason.why.to_string());
         match self.connected {
             false => Error::Connect { doing, endpoint, why },
             true => Error::Lost { doing, endpoint, why, effect: if self.written { Effect::Unknown } else { Effect::None } },
@@ -97,14 +97,14 @@ impl Broken {
 }
 
 /// Response callback. Runs on the connection's task, so it must be short and must not block.
-pub(crate) type Callback = Box<dyn FnOnce(Result<Frame, Broken>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<Frame, ConnError>) + Send>;
 
 struct Pending {
     kind: Kind,
     correlation: u64,
     deadline: Instant,
     /// Offset of the request's first byte in the outgoing stream.
-    begins: u64,
+    stream_offset: u64,
     callback: Callback,
 }
 
@@ -112,7 +112,7 @@ enum Phase {
     Connecting,
     Open(Arc<TcpStream>),
     /// Closed, with the reason and the time.
-    Dead(End, Instant),
+    Dead(CloseReason, Instant),
 }
 
 struct State {
@@ -148,25 +148,25 @@ struct Handle(Arc<Shared>);
 /// A request that was submitted.
 pub(crate) struct Sent {
     shared: Arc<Shared>,
-    begins: u64,
+    stream_offset: u64,
 }
 
 impl Sent {
     /// Whether any bytes of the request were written to the socket.
     pub(crate) fn is_written(&self) -> bool {
-        self.begins < self.shared.lock().written
+        self.stream_offset < self.shared.lock().written
     }
 }
 
 impl std::fmt::Debug for Sent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sent").field("stream_offset", &self.begins).finish_non_exhaustive()
+        f.debug_struct("Sent").field("stream_offset", &self.stream_offset).finish_non_exhaustive()
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.die("connection closed by the client");
+        self.0.close("connection closed by the client");
     }
 }
 
@@ -210,7 +210,7 @@ impl Conn {
     /// Closes the connection if it is still connecting. Its queued requests were not written and can be sent elsewhere.
     pub(crate) fn abandon(&self) {
         if matches!(self.0.0.lock().phase, Phase::Connecting) {
-            self.0.0.die("connection attempt abandoned for another server");
+            self.0.0.close("connection attempt abandoned for another server");
         }
     }
 
@@ -224,46 +224,46 @@ impl Conn {
     pub(crate) fn submit(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration, callback: Option<Callback>) -> Sent {
         let shared = &self.0.0;
         let mut state = shared.lock();
-        if let Phase::Dead(end, _) = &state.phase {
-            let broken = shared.broken(end, false, state.connected);
+        if let Phase::Dead(reason, _) = &state.phase {
+            let broken = shared.conn_error(reason, false, state.connected);
             drop(state);
             if let Some(callback) = callback {
                 callback(Err(broken));
             }
-            return Sent { shared: Arc::clone(shared), begins: u64::MAX };
+            return Sent { shared: Arc::clone(shared), stream_offset: u64::MAX };
         }
         let correlation = state.next_correlation;
         state.next_correlation += 1;
         let payload_len = payload.iter().map(Bytes::len).sum();
         let head = encode(kind, Flags::REQUEST, correlation, meta, payload_len);
-        let begins = state.queued;
+        let stream_offset = state.queued;
         state.queued += (head.len() + payload_len) as u64;
         state.out.push_back(head);
         state.out.extend(payload.iter().filter(|p| !p.is_empty()).cloned());
         if let Some(callback) = callback {
             let deadline = Instant::now() + shared.config.request_timeout + wait;
-            state.pending.push_back(Pending { kind, correlation, deadline, begins, callback });
+            state.pending.push_back(Pending { kind, correlation, deadline, stream_offset, callback });
         }
         match state.write() {
             Ok(false) => {}
             Ok(true) => shared.wake.notify_one(),
             Err(error) => {
                 drop(state);
-                shared.die(format!("writing failed: {error}"));
+                shared.close(format!("writing failed: {error}"));
             }
         }
-        Sent { shared: Arc::clone(shared), begins }
+        Sent { shared: Arc::clone(shared), stream_offset }
     }
 
     /// Sends a request and waits for the reply's frame.
-    pub(crate) async fn call(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration) -> Result<Frame, Broken> {
+    pub(crate) async fn call(&self, kind: Kind, meta: &impl Message, payload: &[Bytes], wait: Duration) -> Result<Frame, ConnError> {
         let (reply, replied) = oneshot::channel();
         let callback: Callback = Box::new(move |result| {
             // The caller may have stopped waiting.
             let _ = reply.send(result);
         });
         self.submit(kind, meta, payload, wait, Some(callback));
-        let gone = |_| Err(self.0.0.broken(&End::from("connection task stopped: the runtime shut down"), true, true));
+        let gone = |_| Err(self.0.0.conn_error(&CloseReason::from("connection task stopped: the runtime shut down"), true, true));
         replied.await.unwrap_or_else(gone)
     }
 }
@@ -321,25 +321,25 @@ impl Shared {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    fn broken(&self, end: &End, written: bool, connected: bool) -> Broken {
-        Broken { endpoint: Arc::clone(&self.endpoint), end: end.clone(), written, connected }
+    fn conn_error(&self, reason: &CloseReason, written: bool, connected: bool) -> ConnError {
+        ConnError { endpoint: Arc::clone(&self.endpoint), reason: reason.clone(), written, connected }
     }
 
     /// Closes the connection and fails all pending requests.
-    fn die(&self, end: impl Into<End>) {
-        let end = end.into();
+    fn close(&self, reason: impl Into<CloseReason>) {
+        let reason = reason.into();
         let mut state = self.lock();
         if matches!(state.phase, Phase::Dead(..)) {
             return;
         }
-        state.phase = Phase::Dead(end.clone(), Instant::now());
+        state.phase = Phase::Dead(reason.clone(), Instant::now());
         state.out.clear();
         let pending = std::mem::take(&mut state.pending);
         let (written, connected) = (state.written, state.connected);
         drop(state);
         self.wake.notify_one();
         for request in pending {
-            (request.callback)(Err(self.broken(&end, request.begins < written, connected)));
+            (request.callback)(Err(self.conn_error(&reason, request.stream_offset < written, connected)));
         }
     }
 
@@ -372,14 +372,14 @@ async fn drive(shared: Arc<Shared>, delay: Duration) {
             () = shared.wake.notified() => {}
         }
     }
-    let connecting = timeout(shared.config.connect_timeout, opening::open(&shared.endpoint, &shared.config));
+    let connecting = timeout(shared.config.connect_timeout, handshake::open(&shared.endpoint, &shared.config));
     let opened = tokio::select! {
         opened = connecting => opened.unwrap_or_else(|_| Err(format!("timed out after {:?}", shared.config.connect_timeout).into())),
-        () = ended(&shared) => return,
+        () = wait_closed(&shared) => return,
     };
     let Opened { stream, tls, buf } = match opened {
         Ok(opened) => opened,
-        Err(end) => return shared.die(end),
+        Err(reason) => return shared.close(reason),
     };
     let stream = Arc::new(stream);
     {
@@ -393,12 +393,12 @@ async fn drive(shared: Arc<Shared>, delay: Duration) {
         state.blocked = true;
     }
     if let Err(why) = serve(&shared, &stream, buf).await {
-        shared.die(why);
+        shared.close(why);
     }
 }
 
 /// Waits until the connection is closed.
-async fn ended(shared: &Shared) {
+async fn wait_closed(shared: &Shared) {
     while !matches!(shared.lock().phase, Phase::Dead(..)) {
         shared.wake.notified().await;
     }

@@ -31,7 +31,7 @@ pub mod error;
 mod fetch;
 mod login;
 mod metadata;
-mod opening;
+mod handshake;
 mod position;
 pub mod producer;
 pub mod replay;

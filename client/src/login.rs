@@ -36,9 +36,9 @@ const BINDING: &str = "c=biws";
 
 /// A user name and password. Caches the salted password for later connections. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct User(Arc<Kept>);
+pub(crate) struct User(Arc<Credentials>);
 
-struct Kept {
+struct Credentials {
     name: String,
     password: String,
     derived: Mutex<Option<Derived>>,
@@ -85,7 +85,7 @@ fn sign(key: &[u8], message: &[u8]) -> hmac::Tag {
 
 impl User {
     pub(crate) fn new(name: String, password: String) -> Self {
-        Self(Arc::new(Kept { name, password, derived: Mutex::default() }))
+        Self(Arc::new(Credentials { name, password, derived: Mutex::default() }))
     }
 
     /// Starts an exchange and returns it with the client-first message.
@@ -108,11 +108,11 @@ impl User {
 
     /// Returns the salted password. Takes milliseconds unless it is cached.
     fn salted(&self, salt: &[u8], iterations: NonZeroU32) -> [u8; KEY_BYTES] {
-        if let Some(kept) = &*self.derived()
-            && kept.salt == salt
-            && kept.iterations == iterations
+        if let Some(cached) = &*self.derived()
+            && cached.salt == salt
+            && cached.iterations == iterations
         {
-            return kept.salted;
+            return cached.salted;
         }
         let mut salted = [0; KEY_BYTES];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, iterations, salt, self.0.password.as_bytes(), &mut salted);
@@ -124,13 +124,13 @@ impl User {
 impl Exchange {
     /// Processes the server-first message and returns the client-final message. May take milliseconds of CPU.
     pub(crate) fn prove(self, server_first: &[u8]) -> Result<(Proven, String), String> {
-        let said = text(server_first)?;
-        let Challenge { nonce, salt, iterations } = challenge(said, &self.nonce)?;
+        let received = text(server_first)?;
+        let Challenge { nonce, salt, iterations } = challenge(received, &self.nonce)?;
         let salted = self.user.salted(&salt, iterations);
         let client_key = sign(&salted, b"Client Key");
         let stored_key = digest::digest(&digest::SHA512, client_key.as_ref());
         let without_proof = format!("{BINDING},r={nonce}");
-        let signed = format!("{},{said},{without_proof}", self.bare);
+        let signed = format!("{},{received},{without_proof}", self.bare);
         let signature = sign(stored_key.as_ref(), signed.as_bytes());
         let proof: Vec<u8> = client_key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
         let expected = sign(sign(&salted, b"Server Key").as_ref(), signed.as_bytes());
@@ -141,9 +141,9 @@ impl Exchange {
 impl Proven {
     /// Verifies the signature in the server-final message.
     pub(crate) fn check(&self, server_final: &[u8]) -> Result<(), String> {
-        let said = text(server_final)?.strip_prefix("v=").and_then(|v| BASE64_STANDARD.decode(v.split(',').next().unwrap_or(v)).ok());
-        let said = said.ok_or("malformed SCRAM server-final message")?;
-        if said == self.expected.as_ref() {
+        let received = text(server_final)?.strip_prefix("v=").and_then(|v| BASE64_STANDARD.decode(v.split(',').next().unwrap_or(v)).ok());
+        let received = received.ok_or("malformed SCRAM server-final message")?;
+        if received == self.expected.as_ref() {
             Ok(())
         } else {
             Err("invalid SCRAM server signature: the server does not know the password".into())
@@ -159,8 +159,8 @@ fn text(message: &[u8]) -> Result<&str, String> {
 }
 
 /// Parses `r=...,s=...,i=...`. Trailing optional extensions are ignored.
-fn challenge(said: &str, nonce: &str) -> Result<Challenge, String> {
-    let mut parts = said.split(',');
+fn challenge(received: &str, nonce: &str) -> Result<Challenge, String> {
+    let mut parts = received.split(',');
     let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name));
     let (Some(both), Some(salt), Some(iterations)) = (part("r="), part("s="), part("i=")) else {
         return Err("malformed SCRAM server-first message".into());

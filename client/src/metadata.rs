@@ -15,17 +15,17 @@ pub(crate) struct TopicMeta {
     /// The endpoint of each partition's owner.
     pub(crate) owners: Vec<Arc<str>>,
     /// For each partition, the endpoint of a replica in the client's rack, if the owner is in another rack.
-    pub(crate) near: Vec<Option<Arc<str>>>,
+    pub(crate) rack_replicas: Vec<Option<Arc<str>>>,
     /// The topic's maximum batch size, in bytes.
     pub(crate) batch_bytes_max: usize,
-    learnt: Instant,
+    fetched_at: Instant,
 }
 
 /// Maximum batch size in bytes if the topic's settings do not specify one.
 const BATCH_BYTES_MAX: usize = 1024 * 1024 + 12;
 
 #[derive(Default)]
-struct Known {
+struct CacheState {
     topics: HashMap<Arc<str>, Arc<TopicMeta>>,
     endpoints: Arc<Vec<Arc<str>>>,
 }
@@ -33,20 +33,20 @@ struct Known {
 /// The metadata cache. Holds every topic that was fetched; topics are few enough to need no eviction.
 pub(crate) struct Cache {
     age_max: Duration,
-    known: Mutex<Known>,
+    state: Mutex<CacheState>,
 }
 
 impl Cache {
     pub(crate) fn new(age_max: Duration) -> Self {
-        Self { age_max, known: Mutex::default() }
+        Self { age_max, state: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("no code panics while it holds this lock")
+    fn lock(&self) -> MutexGuard<'_, CacheState> {
+        self.state.lock().expect("no code panics while it holds this lock")
     }
 
     /// Updates the cache from a metadata response. Topics reported as missing are removed.
-    pub(crate) fn learn(&self, reply: &MetadataReply) {
+    pub(crate) fn update(&self, reply: &MetadataReply) {
         let endpoints: Vec<Arc<str>> = reply.endpoints.iter().map(|e| endpoint_name(&e.host, e.port)).collect();
         let mut known = self.lock();
         for topic in &reply.topics {
@@ -54,10 +54,10 @@ impl Cache {
                 known.topics.remove(topic.name.as_str());
                 continue;
             }
-            let mut partitions: Vec<(u32, u32, Option<u32>)> = topic.partitions.iter().map(|p| (p.partition, p.endpoint, p.near)).collect();
+            let mut partitions: Vec<(u32, u32, Option<u32>)> = topic.partitions.iter().map(|p| (p.partition, p.endpoint, p.rack_replica)).collect();
             partitions.sort_unstable();
             let owners: Option<Vec<Arc<str>>> = partitions.iter().map(|(_, at, _)| endpoints.get(*at as usize).cloned()).collect();
-            let near = partitions.iter().map(|(_, _, near)| endpoints.get((*near)? as usize).cloned()).collect();
+            let in_rack = partitions.iter().map(|(_, _, in_rack)| endpoints.get((*in_rack)? as usize).cloned()).collect();
             let dense = partitions.iter().enumerate().all(|(n, (partition, ..))| *partition == n as u32);
             let Some(owners) = owners.filter(|_| dense) else {
                 tracing::warn!(topic = topic.name, "ignoring invalid topic metadata from the server");
@@ -70,7 +70,7 @@ impl Cache {
             }
             let batch_bytes_max = batch_bytes_max(&topic.settings);
             let meta =
-                TopicMeta { name: Arc::clone(&name), topic_id: topic.topic_id, owners, near, batch_bytes_max, learnt: Instant::now() };
+                TopicMeta { name: Arc::clone(&name), topic_id: topic.topic_id, owners, rack_replicas: in_rack, batch_bytes_max, fetched_at: Instant::now() };
             known.topics.insert(name, Arc::new(meta));
         }
         if !endpoints.is_empty() {
@@ -80,7 +80,7 @@ impl Cache {
 
     /// Returns a topic's metadata unless it has expired.
     pub(crate) fn topic(&self, name: &str) -> Option<Arc<TopicMeta>> {
-        self.topic_of_any_age(name).filter(|t| t.learnt.elapsed() < self.age_max)
+        self.topic_of_any_age(name).filter(|t| t.fetched_at.elapsed() < self.age_max)
     }
 
     /// Returns a topic's metadata even if it has expired.

@@ -11,7 +11,7 @@ use crate::{
     error::{Error, Result},
     fetch::{
         Fetcher, Handle, Isolation, Limits, OffsetReset,
-        reader::{Open, Reader},
+        reader::{ChunkCursor, Reader},
         record::{ConsumerRecord, RecordBatch},
         times::TimeRange,
     },
@@ -58,7 +58,7 @@ pub struct Replay {
     to: Position,
     buffer_bytes: usize,
     fetch_bytes: usize,
-    strands: usize,
+    concurrency: usize,
     isolation: Isolation,
 }
 
@@ -72,7 +72,7 @@ impl Replay {
             to: Position::Latest,
             buffer_bytes: 64 * 1024 * 1024,
             fetch_bytes: 4 * 1024 * 1024,
-            strands: 4,
+            concurrency: 4,
             isolation: Isolation::default(),
         }
     }
@@ -114,7 +114,7 @@ impl Replay {
 
     /// Sets the maximum in-flight fetches per core: 1 to 64. Default: 4.
     pub fn concurrency(mut self, fetches: usize) -> Self {
-        self.strands = fetches.clamp(1, 64);
+        self.concurrency = fetches.clamp(1, 64);
         self
     }
 
@@ -152,7 +152,7 @@ impl Replay {
     /// If the topic or a partition does not exist, or the range ends before it starts.
     pub async fn merged(self) -> Result<ReplayMerged> {
         let (fetcher, progress) = self.start(true).await?;
-        let waiting = progress.handles.iter().map(|h| Lane { id: h.id, open: None }).collect();
+        let waiting = progress.handles.iter().map(|h| MergeInput { id: h.id, open: None }).collect();
         Ok(ReplayMerged { fetcher, progress, waiting, heads: BinaryHeap::new(), ended: false })
     }
 
@@ -176,7 +176,7 @@ impl Replay {
         let limits = Limits {
             buffer_bytes: self.buffer_bytes,
             part_bytes_max: self.fetch_bytes,
-            strands: self.strands,
+            concurrency: self.concurrency,
             spread: true,
             wait: WAIT,
             replay: true,
@@ -186,17 +186,17 @@ impl Replay {
         };
         let fetcher = Fetcher::new(self.client, limits, reset);
         let mut progress = Progress { handles: Vec::new(), ranges: Vec::new() };
-        let (mut parts, mut beside) = (Vec::new(), Vec::new());
+        let (mut parts, mut follower_parts) = (Vec::new(), Vec::new());
         for ((partition, from), to) in partitions.into_iter().zip(from).zip(to) {
             let handle = Handle::new(Arc::clone(&meta.name), partition, from);
             progress.handles.push(Arc::clone(&handle));
             progress.ranges.push((from, to.max(from)));
-            match &meta.near[partition as usize] {
-                Some(near) => beside.push((handle, Arc::clone(near), from, Some(to))),
+            match &meta.rack_replicas[partition as usize] {
+                Some(follower) => follower_parts.push((handle, Arc::clone(follower), from, Some(to))),
                 None => parts.push((handle, Arc::clone(&meta.owners[partition as usize]), from, Some(to))),
             }
         }
-        fetcher.add_near(beside);
+        fetcher.add_from_follower(follower_parts);
         fetcher.add(parts);
         Ok((fetcher, progress))
     }
@@ -292,21 +292,21 @@ pub struct ReplayMerged {
     fetcher: Fetcher,
     progress: Progress,
     /// Partitions whose next record is not known.
-    waiting: Vec<Lane>,
+    waiting: Vec<MergeInput>,
     heads: BinaryHeap<Reverse<Head>>,
     ended: bool,
 }
 
 /// One partition of a merge.
-struct Lane {
+struct MergeInput {
     id: u64,
-    open: Option<Open>,
+    open: Option<ChunkCursor>,
 }
 
 /// The next record of a partition.
 struct Head {
     record: ConsumerRecord,
-    lane: Lane,
+    input: MergeInput,
 }
 
 impl Head {
@@ -340,34 +340,34 @@ stream_of!(ReplayMerged, ConsumerRecord, ReplayMerged::poll_merged);
 impl ReplayMerged {
     fn poll_merged(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
         let mut still = Vec::new();
-        while let Some(mut lane) = self.waiting.pop() {
-            match self.poll_lane(&mut lane, cx) {
-                Poll::Ready(Some(Ok(record))) => self.heads.push(Reverse(Head { record, lane })),
+        while let Some(mut input) = self.waiting.pop() {
+            match self.poll_input(&mut input, cx) {
+                Poll::Ready(Some(Ok(record))) => self.heads.push(Reverse(Head { record, input })),
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(None) => {}
-                Poll::Pending => still.push(lane),
+                Poll::Pending => still.push(input),
             }
         }
         self.waiting = still;
         if !self.waiting.is_empty() {
             return Poll::Pending;
         }
-        let Some(Reverse(Head { record, lane })) = self.heads.pop() else { return Poll::Ready(None) };
-        self.waiting.push(lane);
+        let Some(Reverse(Head { record, input })) = self.heads.pop() else { return Poll::Ready(None) };
+        self.waiting.push(input);
         Poll::Ready(Some(Ok(record)))
     }
 
-    fn poll_lane(&self, lane: &mut Lane, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
+    fn poll_input(&self, input: &mut MergeInput, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
         loop {
-            if let Some(open) = &mut lane.open {
+            if let Some(open) = &mut input.open {
                 match open.next_record() {
                     Some(record) => return Poll::Ready(Some(record)),
                     None => open.close(),
                 }
-                lane.open = None;
+                input.open = None;
             }
-            match self.fetcher.poll_chunk_of(lane.id, cx) {
-                Poll::Ready(Some(Ok(chunk))) => lane.open = Some(Open::new(chunk)),
+            match self.fetcher.poll_chunk_of(input.id, cx) {
+                Poll::Ready(Some(Ok(chunk))) => input.open = Some(ChunkCursor::new(chunk)),
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Pending => return Poll::Pending,

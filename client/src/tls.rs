@@ -67,9 +67,9 @@ pub(crate) struct Session {
 }
 
 /// A non-blocking `Write` adapter for a socket.
-struct Try<'a>(&'a TcpStream);
+struct TryWriter<'a>(&'a TcpStream);
 
-impl Write for Try<'_> {
+impl Write for TryWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }
@@ -83,16 +83,16 @@ impl Write for Try<'_> {
     }
 }
 
-fn refused(error: rustls::Error) -> io::Error {
+fn tls_error(error: rustls::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 impl Session {
     /// Performs the TLS handshake with the server at `endpoint` (`host:port`).
-    pub(crate) async fn shake_hands(config: &Tls, endpoint: &str, stream: &mut TcpStream) -> io::Result<Self> {
+    pub(crate) async fn handshake(config: &Tls, endpoint: &str, stream: &mut TcpStream) -> io::Result<Self> {
         let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
-        let mut tls = ClientConnection::new(Arc::clone(&config.0), name).map_err(refused)?;
+        let mut tls = ClientConnection::new(Arc::clone(&config.0), name).map_err(tls_error)?;
         tls.set_buffer_limit(None);
         let mut session = Self { tls, received: BytesMut::new() };
         loop {
@@ -108,7 +108,7 @@ impl Session {
             if session.received.is_empty() && stream.read_buf(&mut session.received).await? == 0 {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed during the TLS handshake"));
             }
-            if let Err(error) = session.hear() {
+            if let Err(error) = session.process_received() {
                 let mut alert = Vec::new();
                 while session.tls.wants_write() {
                     session.tls.write_tls(&mut alert)?;
@@ -121,10 +121,10 @@ impl Session {
     }
 
     /// Feeds up to a few KiB of received bytes to rustls.
-    fn hear(&mut self) -> io::Result<()> {
+    fn process_received(&mut self) -> io::Result<()> {
         let taken = self.tls.read_tls(&mut &self.received[..])?;
         self.received.advance(taken);
-        self.tls.process_new_packets().map(drop).map_err(refused)
+        self.tls.process_new_packets().map(drop).map_err(tls_error)
     }
 
     /// Encrypts bytes and waits until all are written.
@@ -155,7 +155,7 @@ impl Session {
     /// Writes pending ciphertext to the socket. Returns `WouldBlock` if some remains.
     pub(crate) fn flush(&mut self, stream: &TcpStream) -> io::Result<()> {
         while self.tls.wants_write() {
-            match self.tls.write_tls(&mut Try(stream)) {
+            match self.tls.write_tls(&mut TryWriter(stream)) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 done => drop(done?),
@@ -175,15 +175,15 @@ impl Session {
         }
         let before = into.len();
         while !self.received.is_empty() {
-            self.hear()?;
-            self.decrypted(into)?;
+            self.process_received()?;
+            self.drain_plaintext(into)?;
         }
         // An incomplete TLS record yields no plaintext.
         if into.len() == before { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(into.len() - before) }
     }
 
     /// Moves all available plaintext to `into`.
-    fn decrypted(&mut self, into: &mut BytesMut) -> io::Result<()> {
+    fn drain_plaintext(&mut self, into: &mut BytesMut) -> io::Result<()> {
         loop {
             let mut reader = self.tls.reader();
             let some = match reader.fill_buf() {

@@ -6,7 +6,7 @@ use millpond_log::{
     Manifest,
     journal::{
         checkpoint::{decode_config, decode_group, encode_config, encode_group},
-        format::{Frame, FrameHead, FrameKind, Frames, Settled},
+        format::{Frame, FrameHead, FrameKind, Frames, Flushed},
         replay::Replay,
     },
     producers::Producers,
@@ -23,7 +23,7 @@ fn round_trip(data: &[u8]) {
         // Undefined flags are dropped.
         assert_eq!(out.len(), read.len());
         let again = decode_group(GroupId(1), &mut Reader::new(&out)).expect("what we encoded");
-        assert_eq!((again.config, again.settled, again.producers), (group.config, group.settled, group.producers));
+        assert_eq!((again.config, again.flushed, again.producers), (group.config, group.flushed, group.producers));
     }
     if let Ok(manifest) = Manifest::decode(data) {
         assert_eq!(manifest.encode(), data);
@@ -35,9 +35,9 @@ fn round_trip(data: &[u8]) {
         assert_eq!(decode_config(&mut Reader::new(&out)), Ok(config));
     }
     let mut r = Reader::new(data);
-    if let Ok(settled) = Settled::decode(&mut r) {
+    if let Ok(flushed) = Flushed::decode(&mut r) {
         let mut out = Vec::new();
-        settled.encode(&mut out);
+        flushed.encode(&mut out);
         assert_eq!(out, data[..data.len() - r.left()]);
     }
     let mut r = Reader::new(data);
@@ -65,7 +65,7 @@ fn replay(mut data: &[u8]) {
             FrameKind::GroupAlter,
             FrameKind::GroupDrop,
             FrameKind::Trim,
-            FrameKind::Settled,
+            FrameKind::Flushed,
             FrameKind::Hard,
             FrameKind::Truncate,
             FrameKind::Members,

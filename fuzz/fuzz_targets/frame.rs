@@ -50,7 +50,7 @@ fn round_trip<M: Message + Default + PartialEq>(frame: &Frame) {
     }
 }
 
-fn look(frame: &Frame) {
+fn check_frame(frame: &Frame) {
     if frame.flags == Flags::FAILURE {
         return round_trip::<m::Failure>(frame);
     }
@@ -122,6 +122,6 @@ fuzz_target!(|data: &[u8]| {
     for stream in [stream.to_vec(), [framed(stream), framed(stream)].concat()] {
         let whole = frames(&stream, stream.len());
         assert_eq!(frames(&stream, usize::from(*cut)), whole, "decoding depends on the chunk size");
-        whole.0.iter().for_each(look);
+        whole.0.iter().for_each(check_frame);
     }
 });

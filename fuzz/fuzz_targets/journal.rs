@@ -9,7 +9,7 @@ use millpond_batch::{Builder, Compression};
 use millpond_log::{
     Appended, GroupConfig, Log, LogConfig, LogError, inspect,
     journal::{
-        format::{FIRST_FLUSH, FLUSH_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, FlushHeader, Frames, flush_disk_len},
+        format::{FIRST_COMMIT, COMMIT_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, CommitHeader, Frames, commit_disk_len},
         sector::{CONTENT_BYTES, SECTOR_BYTES},
     },
 };
@@ -27,18 +27,18 @@ fn config() -> LogConfig {
     LogConfig {
         journal_file_bytes: 16 * BLOCK as u64,
         journal_files_max: 3,
-        flush_bytes_max: 4 * BLOCK,
+        commit_bytes_max: 4 * BLOCK,
         unsynced_bytes_max: 64 << 10,
         tail_bytes_max: 256 << 10,
-        settle_bytes: 8 << 10,
-        settle_run_bytes_max: 16 << 10,
+        flush_threshold_bytes: 8 << 10,
+        flush_run_bytes_max: 16 << 10,
         disk_reserve_bytes: 0,
         ..LogConfig::default()
     }
 }
 
 /// Splits `body` into frames with valid headers. Returns the bytes and the frame count.
-fn mended(body: &[u8]) -> (Vec<u8>, u32) {
+fn fix_frame_headers(body: &[u8]) -> (Vec<u8>, u32) {
     let (mut out, mut frames) = (Vec::new(), 0);
     let mut rest = body;
     while rest.len() >= FRAME_HEAD_BYTES {
@@ -66,32 +66,32 @@ fn mended(body: &[u8]) -> (Vec<u8>, u32) {
 /// Builds journal files of well-formed commits with arbitrary contents.
 fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
-    let (mut flush_seq, mut prev_crc) = (1, 0);
+    let (mut commit_seq, mut prev_crc) = (1, 0);
     for file_seq in 1..=3_u64 {
-        let header = FileHeader { cluster_id: 0, node_id: 0, home: 0, file_seq, nonce: file_seq * 77, file_len: config().journal_file_bytes };
+        let header = FileHeader { cluster_id: 0, node_id: 0, log_dir: 0, file_seq, nonce: file_seq * 77, file_len: config().journal_file_bytes };
         let mut file = vec![0; header.file_len as usize];
         file[..64].copy_from_slice(&header.encode());
-        let mut position = FIRST_FLUSH;
+        let mut position = FIRST_COMMIT;
         while let [low, high, damage, rest @ ..] = data {
             let len = usize::from(*low) + (usize::from(high & 15) << 8);
             let (body, behind) = rest.split_at(len.min(rest.len()));
-            let (body, frames) = mended(body);
-            let end = position + flush_disk_len(body.len());
+            let (body, frames) = fix_frame_headers(body);
+            let end = position + commit_disk_len(body.len());
             if end > header.file_len || high & 0xe0 == 0x20 {
                 data = if end > header.file_len { data } else { behind };
                 break;
             }
             data = behind;
-            let stamp = flush_seq as u32 + 1;
-            let flush = FlushHeader { frames, nonce: header.nonce, flush_seq, position, body_len: body.len() as u32, stamp, prev_crc };
-            let head = flush.encode();
+            let stamp = commit_seq as u32 + 1;
+            let commit = CommitHeader { frames, nonce: header.nonce, commit_seq, position, body_len: body.len() as u32, stamp, prev_crc };
+            let head = commit.encode();
             let content = [&head[..], &body].concat();
             for (i, piece) in content.chunks(CONTENT_BYTES).enumerate() {
                 let at = position as usize + i * SECTOR_BYTES;
                 file[at..at + piece.len()].copy_from_slice(piece);
             }
             for at in (position as usize..end as usize).step_by(SECTOR_BYTES) {
-                let seal = if at == position as usize { flush.seal().head() } else { flush.seal() };
+                let seal = if at == position as usize { commit.seal().head() } else { commit.seal() };
                 seal.close(at as u64, &mut file[at..at + SECTOR_BYTES]);
             }
             let sectors = (end - position) as usize / SECTOR_BYTES;
@@ -101,7 +101,7 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
                 7 => file[hit + usize::from(*damage)] ^= 1,
                 _ => {}
             }
-            (flush_seq, prev_crc) = (flush_seq + 1, u32::from_le_bytes([head[60], head[61], head[62], head[63]]));
+            (commit_seq, prev_crc) = (commit_seq + 1, u32::from_le_bytes([head[60], head[61], head[62], head[63]]));
             position = end;
         }
         files.push(file);
@@ -133,7 +133,7 @@ fn states(log: &Log<SimRt>) -> States {
 }
 
 /// Opens the log directory and, on success, reads and appends to every group and closes it.
-async fn live(rt: SimRt) -> Result<(States, States), LogError> {
+async fn exercise(rt: SimRt) -> Result<(States, States), LogError> {
     let (log, _) = Log::open(rt, PathBuf::from("/data/core-00"), config()).await?;
     log.check();
     let before = states(&log);
@@ -169,16 +169,16 @@ fn run(files: Vec<Vec<u8>>) {
     for file in &files {
         assert!(!inspect::describe(file, true).is_empty());
         let _ = Frames::new(file).count();
-        let _ = FlushHeader::decode(&file[file.len().min(FIRST_FLUSH as usize)..]).map(|(h, _)| h.body_len as usize + FLUSH_HEADER_BYTES);
+        let _ = CommitHeader::decode(&file[file.len().min(FIRST_COMMIT as usize)..]).map(|(h, _)| h.body_len as usize + COMMIT_HEADER_BYTES);
     }
     let sim = Sim::new(1);
     sim.block_on(NODE, move |rt| async move { put(&rt, &files).await }).expect("files are put in place");
-    match sim.block_on(NODE, live) {
+    match sim.block_on(NODE, exercise) {
         Ok(Ok((_, after))) => {
             // Recovery after a crash must restore the same state.
             sim.crash(NODE);
             sim.restart(NODE);
-            match sim.block_on(NODE, live) {
+            match sim.block_on(NODE, exercise) {
                 Ok(Ok((again, _))) => assert_eq!(again, after),
                 Ok(Err(error)) => panic!("the log opened once but failed to reopen: {error}"),
                 Err(_) => assert!(sim.halted(NODE).is_some()),
@@ -189,7 +189,7 @@ fn run(files: Vec<Vec<u8>>) {
             // A failed open must not truncate anything, so it fails the same way again.
             sim.crash(NODE);
             sim.restart(NODE);
-            let again = sim.block_on(NODE, live);
+            let again = sim.block_on(NODE, exercise);
             assert!(matches!(&again, Ok(Err(again)) if again.to_string() == error.to_string()), "first {error}, then {again:?}");
         }
         // A segment that the journal refers to is missing or corrupt, which is detected only on append.

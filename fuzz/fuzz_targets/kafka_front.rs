@@ -47,12 +47,12 @@ fuzz_target!(|data: &[u8]| {
     node.run(|rt, at| async move {
         let mut clients = Clients::new(rt, at);
         for step in all {
-            clients.take(step).await;
+            clients.execute(step).await;
         }
         clients.finish().await;
     });
     node.check_memory(memory::peak_since(before));
-    node.check_quiet();
+    node.check_idle();
     node.run(|rt, at| async move { Clients::new(rt, at).probe().await });
-    node.check_quiet();
+    node.check_idle();
 });

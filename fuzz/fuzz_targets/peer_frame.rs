@@ -5,19 +5,19 @@ use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use millpond_raft::{
     Membership,
-    wire::{Greeting, HEAD_BYTES, decode, encode, frame_len},
+    wire::{Handshake, HEAD_BYTES, decode, encode, frame_len},
 };
 
 /// Checks that a decoded frame survives an encode and decode round trip.
-fn look(frame: &Bytes) {
+fn round_trip(frame: &Bytes) {
     if let Ok(read) = decode(frame) {
-        let again: Bytes = encode(read.life, &read.envelopes).concat().into();
+        let again: Bytes = encode(read.incarnation, &read.envelopes).concat().into();
         assert_eq!(again.len(), frame.len());
         assert!(decode(&again).expect("what we encoded") == read);
     }
 }
 
-fn around(messages: &[u8], count: u32) -> Bytes {
+fn framed(messages: &[u8], count: u32) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u32_le((HEAD_BYTES - 4 + messages.len()) as u32);
     frame.put_u32_le(0);
@@ -30,13 +30,13 @@ fn around(messages: &[u8], count: u32) -> Bytes {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let _ = Greeting::decode(data);
+    let _ = Handshake::decode(data);
     if let Ok(members) = Membership::decode(data) {
         assert!(Membership::decode(&members.encode()).expect("what we encoded") == members);
     }
     if let Ok(Some(len)) = frame_len(data) {
-        look(&Bytes::copy_from_slice(&data[..len.min(data.len())]));
+        round_trip(&Bytes::copy_from_slice(&data[..len.min(data.len())]));
     }
     let Some((count, messages)) = data.split_first() else { return };
-    look(&around(messages, u32::from(*count % 4)));
+    round_trip(&framed(messages, u32::from(*count % 4)));
 });

@@ -15,7 +15,7 @@ use millpond_log::segment::{
 use millpond_runtime::{GroupId, Index, Offset};
 
 /// Recomputes the checksums of the header, the first block and the footer.
-fn mended(data: &[u8], group: GroupId) -> Vec<u8> {
+fn fix_checksums(data: &[u8], group: GroupId) -> Vec<u8> {
     let mut bytes = data.to_vec();
     let head = HEADER_BYTES as usize;
     if bytes.len() >= 48 {
@@ -43,7 +43,7 @@ fn mended(data: &[u8], group: GroupId) -> Vec<u8> {
 }
 
 /// Recomputes the checksums of a trailing block list.
-fn mended_list(data: &[u8], group: GroupId) -> Vec<u8> {
+fn fix_list_checksums(data: &[u8], group: GroupId) -> Vec<u8> {
     let mut bytes = data.to_vec();
     let end = bytes.len() as u64;
     let crc = |covered: &[u8]| {
@@ -95,6 +95,6 @@ fn open(bytes: &[u8], group: GroupId) {
 fuzz_target!(|data: &[u8]| {
     let group = SegmentHeader::decode(data).map_or(GroupId(data.get(16).copied().unwrap_or(0).into()), |h| h.group);
     open(data, group);
-    open(&mended(data, group), group);
-    open(&mended_list(data, group), group);
+    open(&fix_checksums(data, group), group);
+    open(&fix_list_checksums(data, group), group);
 });

@@ -6,66 +6,66 @@
 
 use crate::{
     error::{LogError, Result},
-    home::Home,
+    log_dir::LogDir,
     journal::format::SegmentMark,
-    retention::{load_growing, over, retry_after_ms},
+    retention::{load_active_index, handle_result, retry_after_ms},
     segment::{
         GroupSegments,
         compact::{self, Unsealed},
     },
-    settle::{RETRY_AFTER, settle_all},
+    flush::{RETRY_AFTER, flush_all},
 };
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
 /// Compacts groups as they become due, until the log stops. Runs as a separate task because one group may take minutes and must not delay retention.
-pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
-    while !home.stopping() {
-        home.nap(to_next(&home.rt, home.config().maintain_every)).await;
+pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+    while !log_dir.stopping() {
+        log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
         // Groups that become due during this pass wait for the next one.
-        let Some(now_ms) = home.clock_ms() else { continue };
+        let Some(now_ms) = log_dir.clock_ms() else { continue };
         loop {
-            let due = home.groups.borrow_mut().next_compaction(now_ms);
-            let Some(group) = due.filter(|_| !home.stopping()) else { break };
-            let compacted = look_after(&home, group, now_ms).await;
+            let due = log_dir.groups.borrow_mut().next_compaction(now_ms);
+            let Some(group) = due.filter(|_| !log_dir.stopping()) else { break };
+            let compacted = maybe_compact(&log_dir, group, now_ms).await;
             let again_ms = match &compacted {
                 Ok(again_ms) => *again_ms,
                 Err(error) => now_ms.saturating_add(retry_after_ms(error)),
             };
-            home.groups.borrow_mut().compact_by(group, again_ms.max(now_ms.saturating_add(1)));
-            if over(&home, group, "compaction", compacted.map(|_| ())).await {
+            log_dir.groups.borrow_mut().compact_by(group, again_ms.max(now_ms.saturating_add(1)));
+            if handle_result(&log_dir, group, "compaction", compacted.map(|_| ())).await {
                 return;
             }
-            home.rt.yield_if_needed().await;
+            log_dir.rt.yield_if_needed().await;
         }
     }
 }
 
 /// Compacts a group if worthwhile. Returns the time of the next check, in Unix milliseconds.
-async fn look_after<R: Rt>(home: &Rc<Home<R>>, group: GroupId, now_ms: i64) -> Result<i64> {
-    let Some(config) = home.groups.borrow().get(group).map(|g| g.config.clone()).filter(|config| config.compact) else {
+async fn maybe_compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, now_ms: i64) -> Result<i64> {
+    let Some(config) = log_dir.groups.borrow().get(group).map(|g| g.config.clone()).filter(|config| config.compact) else {
         return Ok(i64::MAX);
     };
-    if let Some(segments) = home.store.get(group)? {
-        load_growing(home, group, &segments).await?;
+    if let Some(segments) = log_dir.store.get(group)? {
+        load_active_index(log_dir, group, &segments).await?;
     }
-    let (sealed, unsealed) = survey(home, group)?;
+    let (sealed, unsealed) = compaction_inputs(log_dir, group)?;
     let is_sealed = match unsealed {
-        Some(unsealed) if compact::is_to_seal(&sealed, unsealed, &config, now_ms) => seal(home, group).await?,
+        Some(unsealed) if compact::should_seal(&sealed, unsealed, &config, now_ms) => seal(log_dir, group).await?,
         _ => false,
     };
-    compact(home, group, is_sealed, now_ms).await?;
-    let (sealed, unsealed) = survey(home, group)?;
-    Ok(compact::look_again_ms(&sealed, unsealed, &config, now_ms))
+    compact(log_dir, group, is_sealed, now_ms).await?;
+    let (sealed, unsealed) = compaction_inputs(log_dir, group)?;
+    Ok(compact::next_check_ms(&sealed, unsealed, &config, now_ms))
 }
 
 /// Returns the sealed segments of a group and a summary of its committed, unsealed records.
-fn survey<R: Rt>(home: &Home<R>, group: GroupId) -> Result<(Vec<crate::segment::group::Sealed>, Option<Unsealed>)> {
-    let segments = home.store.get(group)?;
-    let groups = home.groups.borrow();
+fn compaction_inputs<R: Rt>(log_dir: &LogDir<R>, group: GroupId) -> Result<(Vec<crate::segment::group::Sealed>, Option<Unsealed>)> {
+    let segments = log_dir.store.get(group)?;
+    let groups = log_dir.groups.borrow();
     let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-    let in_memory = g.tail.from(g.settled.next_offset).next().filter(|first| first.next_offset <= g.lasting_offset());
-    let in_memory = in_memory.map(|first| Unsealed { bytes: g.tail.unsettled_bytes() as u64, since_ms: first.arrived_ms });
+    let in_memory = g.tail.from(g.flushed.next_offset).next().filter(|first| first.next_offset <= g.high_watermark());
+    let in_memory = in_memory.map(|first| Unsealed { bytes: g.tail.unflushed_bytes() as u64, since_ms: first.arrived_ms });
     let growing = segments.as_ref().and_then(|s| s.unsealed());
     let unsealed = match (growing, in_memory) {
         (Some(a), Some(b)) => Some(Unsealed { bytes: a.bytes + b.bytes, since_ms: a.since_ms.min(b.since_ms) }),
@@ -75,62 +75,62 @@ fn survey<R: Rt>(home: &Home<R>, group: GroupId) -> Result<(Vec<crate::segment::
 }
 
 /// Flushes a group's committed entries and seals its active segment. Returns whether a segment was sealed.
-async fn seal<R: Rt>(home: &Rc<Home<R>>, group: GroupId) -> Result<bool> {
-    let claim = home.store.claim_soon(group).await;
-    let Some(upto) = home.groups.borrow().get(group).map(|g| g.lasting_index()) else { return Ok(false) };
-    settle_all(home, &claim, group, upto).await?;
-    let Some(segments) = home.store.get(group)? else { return Ok(false) };
-    let Some(before) = home.groups.borrow().get(group).map(|g| g.settled).filter(|settled| settled.segment.is_some()) else {
+async fn seal<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId) -> Result<bool> {
+    let claim = log_dir.store.wait_for_claim(group).await;
+    let Some(upto) = log_dir.groups.borrow().get(group).map(|g| g.durable_index()) else { return Ok(false) };
+    flush_all(log_dir, &claim, group, upto).await?;
+    let Some(segments) = log_dir.store.get(group)? else { return Ok(false) };
+    let Some(before) = log_dir.groups.borrow().get(group).map(|g| g.flushed).filter(|settled| settled.segment.is_some()) else {
         return Ok(false);
     };
-    let Some(mark) = segments.roll(home.rt.wall_ms()).await? else { return Ok(false) };
+    let Some(mark) = segments.roll(log_dir.rt.wall_ms()).await? else { return Ok(false) };
     let segment = SegmentMark { base_offset: mark.name.base_offset, generation: mark.name.generation, position: mark.position };
     // The segments are now ahead of the journal: hold the claim until the roll is recorded.
     let noted = loop {
-        match home.note_rolled(group, before, segment) {
-            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => home.nap(RETRY_AFTER).await,
+        match log_dir.record_roll(group, before, segment) {
+            Err(LogError::Full { .. } | LogError::DiskFull { .. }) => log_dir.sleep_or_close(RETRY_AFTER).await,
             noted => break noted?,
         }
     };
     drop(claim);
     // The flusher may have skipped the group while it was claimed.
-    home.settle.notify_one();
+    log_dir.wake_flusher.notify_one();
     if let Some(lsn) = noted {
-        home.synced(lsn).await?;
-        home.journal.state.borrow_mut().stats.seals_for_compaction += 1;
+        log_dir.synced(lsn).await?;
+        log_dir.journal.state.borrow_mut().stats.seals_for_compaction += 1;
     }
     Ok(noted.is_some())
 }
 
 /// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set. Flushing and trimming continue concurrently.
-async fn compact<R: Rt>(home: &Rc<Home<R>>, group: GroupId, must: bool, now_ms: i64) -> Result<()> {
-    let found = home.groups.borrow().get(group).filter(|g| g.config.compact).and_then(|g| Some((g.noted?, g.config.clone())));
-    let (Some((noted, config)), Some(segments)) = (found, home.store.get(group)?) else { return Ok(()) };
-    let Some(claim) = home.store.claim_compaction(group) else { return Ok(()) };
-    let pick = if must { compact::ripe } else { compact::pick };
+async fn compact<R: Rt>(log_dir: &Rc<LogDir<R>>, group: GroupId, force: bool, now_ms: i64) -> Result<()> {
+    let found = log_dir.groups.borrow().get(group).filter(|g| g.config.compact).and_then(|g| Some((g.synced_active_base?, g.config.clone())));
+    let (Some((noted, config)), Some(segments)) = (found, log_dir.store.get(group)?) else { return Ok(()) };
+    let Some(claim) = log_dir.store.claim_compaction(group) else { return Ok(()) };
+    let pick = if force { compact::eligible } else { compact::pick };
     let sealed = segments.sealed();
     let range = pick(&sealed, noted, &config, now_ms);
     if sealed[range.clone()].iter().all(compact::is_clean) {
         return Ok(());
     }
-    let level = home.config().compression_level;
+    let level = log_dir.config().compression_level;
     let done = compact::run(&segments, range, &config, level, now_ms).await;
     drop(claim);
     // Deletion of a dropped group may be waiting for the claim.
-    home.settle.notify_one();
+    log_dir.wake_flusher.notify_one();
     let done = done?;
-    read_from_segments(home, group, &segments);
+    read_from_segments(log_dir, group, &segments);
     tracing::debug!(group = group.0, ?done, "compacted");
-    let mut state = home.journal.state.borrow_mut();
+    let mut state = log_dir.journal.state.borrow_mut();
     state.stats.compactions += u64::from(done.segments > 0);
-    state.stats.compactions_overtaken += u64::from(done.overtaken);
+    state.stats.compactions_interrupted += u64::from(done.interrupted);
     Ok(())
 }
 
 /// Directs reads of the compacted range to the segments.
-fn read_from_segments<R: Rt>(home: &Home<R>, group: GroupId, segments: &GroupSegments<R>) {
+fn read_from_segments<R: Rt>(log_dir: &LogDir<R>, group: GroupId, segments: &GroupSegments<R>) {
     let compacted = segments.sealed().iter().rev().find(|s| compact::is_clean(s)).map_or(Offset(0), |last| last.next_offset);
-    if let Some(g) = home.groups.borrow_mut().get_mut(group) {
+    if let Some(g) = log_dir.groups.borrow_mut().get_mut(group) {
         g.compacted = g.compacted.max(compacted);
     }
 }

@@ -12,7 +12,7 @@ pub struct LogConfig {
     /// Owning node; a log directory of another node is rejected.
     pub node_id: u64,
     /// Number of the log directory (`core-NN`). It does not change when another core opens the directory.
-    pub home: u16,
+    pub log_dir: u16,
     /// Length of a journal file, in bytes; whole blocks. Files of another length are used up and then deleted.
     pub journal_file_bytes: u64,
     /// Maximum number of journal files, live and preallocated. One extra is created if no file can be freed otherwise.
@@ -20,15 +20,15 @@ pub struct LogConfig {
     /// Maximum bytes of entries in one journal commit; a larger entry gets its own commit.
     ///
     /// Must fit several batches of the producers' default maximum size. Otherwise each batch, and each control frame between them, costs a separate sync.
-    pub flush_bytes_max: usize,
+    pub commit_bytes_max: usize,
     /// Maximum appended bytes awaiting sync; above it the log has no capacity.
     pub unsynced_bytes_max: usize,
     /// Memory limit of the tail, in bytes: unflushed entries plus cached flushed ones.
     pub tail_bytes_max: usize,
     /// Unflushed bytes at which a group is flushed. The effective threshold varies down to half, to stagger groups that grow at the same rate.
-    pub settle_bytes: usize,
+    pub flush_threshold_bytes: usize,
     /// Maximum bytes of a group in one flush run.
-    pub settle_run_bytes_max: usize,
+    pub flush_run_bytes_max: usize,
     /// zstd level of segment blocks; 0 disables compression. Compression is also skipped under tail memory pressure or CPU contention.
     pub compression_level: i32,
     /// Free bytes of the file system below which appends are refused.
@@ -48,14 +48,14 @@ impl Default for LogConfig {
         Self {
             cluster_id: 0,
             node_id: 0,
-            home: 0,
+            log_dir: 0,
             journal_file_bytes: 64 << 20,
             journal_files_max: 16,
-            flush_bytes_max: 8 << 20,
+            commit_bytes_max: 8 << 20,
             unsynced_bytes_max: 16 << 20,
             tail_bytes_max: 256 << 20,
-            settle_bytes: 4 << 20,
-            settle_run_bytes_max: 4 << 20,
+            flush_threshold_bytes: 4 << 20,
+            flush_run_bytes_max: 4 << 20,
             compression_level: 1,
             disk_reserve_bytes: 256 << 20,
             trash_step_bytes: 4 << 20,
@@ -90,13 +90,13 @@ impl LogConfig {
         if self.journal_files_max < 3 {
             return refuse(format!("journal_files_max {} must be at least 3", self.journal_files_max));
         }
-        if self.flush_bytes_max < BLOCK_BYTES || self.flush_bytes_max as u64 > self.journal_file_bytes / 4 {
-            return refuse(format!("commit_bytes_max {} must be between one block and a quarter of a journal file", self.flush_bytes_max));
+        if self.commit_bytes_max < BLOCK_BYTES || self.commit_bytes_max as u64 > self.journal_file_bytes / 4 {
+            return refuse(format!("commit_bytes_max {} must be between one block and a quarter of a journal file", self.commit_bytes_max));
         }
-        if self.unsynced_bytes_max < self.flush_bytes_max || self.tail_bytes_max < self.unsynced_bytes_max {
+        if self.unsynced_bytes_max < self.commit_bytes_max || self.tail_bytes_max < self.unsynced_bytes_max {
             return refuse("commit_bytes_max <= unsynced_bytes_max <= tail_bytes_max must hold".into());
         }
-        if self.settle_bytes > self.tail_bytes_max / 2 || self.settle_run_bytes_max == 0 {
+        if self.flush_threshold_bytes > self.tail_bytes_max / 2 || self.flush_run_bytes_max == 0 {
             return refuse("flush_threshold_bytes must be at most half of tail_bytes_max, and flush_run_bytes_max not zero".into());
         }
         if !self.trash_step_bytes.is_multiple_of(block) || self.trash_step_bytes == 0 {

@@ -16,7 +16,7 @@ pub fn epoch_of(term: Term) -> i32 {
 }
 
 /// Result of looking up the end of a term in memory.
-enum Known {
+enum TermEnd {
     /// The log has no entries of this term or a later one.
     Nothing,
     /// The term, and where it ends.
@@ -35,12 +35,12 @@ impl<R: Rt> Log<R> {
         let mut tries = SEGMENT_TRIES;
         loop {
             let (of, index) = match self.known_end(group, term)? {
-                Known::Nothing => return Ok(None),
-                Known::End(of, end) => return Ok(Some((of, end))),
-                Known::Before(of, index) => (of, index),
+                TermEnd::Nothing => return Ok(None),
+                TermEnd::End(of, end) => return Ok(Some((of, end))),
+                TermEnd::Before(of, index) => (of, index),
             };
-            let found = match self.home.store.get(group)? {
-                Some(segments) => self.heed(group, segments.offset_after_term(index, term).await),
+            let found = match self.log_dir.store.get(group)? {
+                Some(segments) => self.record_read_error(group, segments.offset_after_term(index, term).await),
                 None => Ok(None),
             };
             match found {
@@ -57,26 +57,26 @@ impl<R: Rt> Log<R> {
         }
     }
 
-    fn known_end(&self, group: GroupId, term: Term) -> Result<Known> {
-        let groups = self.home.groups.borrow();
+    fn known_end(&self, group: GroupId, term: Term) -> Result<TermEnd> {
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let (start, end) = (g.start_offset, g.lasting_offset());
+        let (start, end) = (g.start_offset, g.high_watermark());
         let Some(replica) = &g.replica else {
             // An unreplicated group has a single term.
             return Ok(match term.cmp(&TERM) {
-                _ if g.last_index == Index(0) => Known::Nothing,
-                std::cmp::Ordering::Less => Known::End(term, start),
-                std::cmp::Ordering::Equal => Known::End(term, end),
-                std::cmp::Ordering::Greater => Known::Nothing,
+                _ if g.last_index == Index(0) => TermEnd::Nothing,
+                std::cmp::Ordering::Less => TermEnd::End(term, start),
+                std::cmp::Ordering::Equal => TermEnd::End(term, end),
+                std::cmp::Ordering::Greater => TermEnd::Nothing,
             });
         };
         let of = replica.terms.upto(term).unwrap_or(term);
         Ok(match replica.terms.begins_after(term) {
-            None if replica.terms.last() == Some(term) => Known::End(term, end),
-            None => Known::Nothing,
+            None if replica.terms.last() == Some(term) => TermEnd::End(term, end),
+            None => TermEnd::Nothing,
             Some(index) => match g.tail.entry(index) {
-                Some(first) => Known::End(of, first.entry.base_offset.max(start).min(end)),
-                None => Known::Before(of, index),
+                Some(first) => TermEnd::End(of, first.entry.base_offset.max(start).min(end)),
+                None => TermEnd::Before(of, index),
             },
         })
     }
@@ -86,9 +86,9 @@ impl<R: Rt> Log<R> {
         let mut tries = SEGMENT_TRIES;
         loop {
             {
-                let groups = self.home.groups.borrow();
+                let groups = self.log_dir.groups.borrow();
                 let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-                if offset >= g.lasting_offset() {
+                if offset >= g.high_watermark() {
                     return Ok(None);
                 }
                 if g.replica.is_none() {
@@ -98,8 +98,8 @@ impl<R: Rt> Log<R> {
                     return Ok(Some(holds.entry.term));
                 }
             }
-            let Some(segments) = self.home.store.get(group)? else { return Ok(None) };
-            match self.heed(group, segments.term_at(offset).await) {
+            let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
+            match self.record_read_error(group, segments.term_at(offset).await) {
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 found => return found,
             }

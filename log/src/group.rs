@@ -9,13 +9,13 @@ use crate::{
     config::GroupConfig,
     deadlines::NEVER,
     entry::{Entry, EntryKind},
-    journal::format::{FormatError, Settled},
+    journal::format::{FormatError, Flushed},
     producers::Producers,
     replica::{HardState, Replica, Truncation},
-    tail::{Moved, Tail, TailEntry},
+    tail::{MemoryDelta, Tail, TailEntry},
 };
 use bytes::Bytes;
-use millpond_batch::{Header, Marker, scan::newest_timestamp};
+use millpond_batch::{Header, Marker, scan::batch_max_timestamp};
 use millpond_runtime::{GroupId, Index, Offset, Term};
 
 /// Term of all entries of an unreplicated group, which holds no elections.
@@ -43,9 +43,9 @@ pub struct Group {
     /// The offset after the last synced record.
     pub synced_offset: Offset,
     /// Flush position recorded in the journal, including frames not yet synced.
-    pub settled: Settled,
+    pub flushed: Flushed,
     /// Base offset of the active segment according to the newest synced control frame. Compaction skips it and all newer segments.
-    pub noted: Option<Offset>,
+    pub synced_active_base: Option<Offset>,
     /// Producers and their sequences, up to `last_index`.
     pub producers: Producers,
     /// The newest entries.
@@ -78,8 +78,8 @@ impl Group {
             max_timestamp: None,
             synced_index: Index(0),
             synced_offset: Offset(0),
-            settled: Settled::default(),
-            noted: None,
+            flushed: Flushed::default(),
+            synced_active_base: None,
             producers: Producers::default(),
             tail: Tail::default(),
             slot: (0, 0),
@@ -96,7 +96,7 @@ impl Group {
         let base_offset = self.end_offset;
         let index = self.last_index.next();
         if let Some(replica) = &mut self.replica {
-            replica.remember(index, base_offset, self.max_timestamp, header, &self.producers);
+            replica.push_undo(index, base_offset, self.max_timestamp, header, &self.producers);
             replica.terms.push(index, term);
         }
         self.last_index = index;
@@ -104,7 +104,7 @@ impl Group {
             self.producers.record(header, Marker::of(&payload, header), base_offset, now_ms);
             self.end_offset = base_offset.plus(header.record_span());
         }
-        let max_timestamp = header.and_then(|header| newest_timestamp(&payload, header));
+        let max_timestamp = header.and_then(|header| batch_max_timestamp(&payload, header));
         self.max_timestamp = self.max_timestamp.max(max_timestamp);
         let kind = if header.is_some() { EntryKind::Batch } else { EntryKind::Raft };
         self.tail.push(TailEntry {
@@ -119,34 +119,34 @@ impl Group {
     /// Converts an unreplicated group to a replica; its entries become committed in `TERM`. Fails if it is already a replica.
     pub fn replicate(&mut self, members: Bytes) -> Result<(), FormatError> {
         if self.replica.is_some() {
-            return Err(FormatError::Shape { what: format!("group {} is already a replica", self.id) });
+            return Err(FormatError::Invalid { what: format!("group {} is already a replica", self.id) });
         }
-        self.replica = Some(Box::new(Replica::after_alone(members, TERM, self.last_index, self.end_offset)));
+        self.replica = Some(Box::new(Replica::from_unreplicated(members, TERM, self.last_index, self.end_offset)));
         Ok(())
     }
 
     /// The last entry that is both committed and synced.
     #[must_use]
-    pub fn lasting_index(&self) -> Index {
+    pub fn durable_index(&self) -> Index {
         self.replica.as_ref().map_or(self.synced_index, |replica| replica.committed.min(self.synced_index))
     }
 
     /// Returns the offset after the last committed and synced record, which bounds reads.
     #[must_use]
-    pub fn lasting_offset(&self) -> Offset {
+    pub fn high_watermark(&self) -> Offset {
         self.replica.as_ref().map_or(self.synced_offset, |replica| replica.committed_offset.min(self.synced_offset))
     }
 
     /// Returns the last stable offset: no open transaction has records before it.
     #[must_use]
     pub fn stable_offset(&self) -> Offset {
-        let lasting = self.lasting_offset();
-        self.producers.first_open().map_or(lasting, |first| first.max(self.start_offset).min(lasting))
+        let high_watermark = self.high_watermark();
+        self.producers.first_open().map_or(high_watermark, |first| first.max(self.start_offset).min(high_watermark))
     }
 
     /// Returns the truncation count. Sync notifications from an earlier incarnation are stale.
     #[must_use]
-    pub fn life(&self) -> u32 {
+    pub fn incarnation(&self) -> u32 {
         self.replica.as_ref().map_or(0, |replica| replica.truncations)
     }
 
@@ -173,39 +173,39 @@ impl Group {
     /// Advances the commit index, at most to the last entry. Ignores an index that is no longer in memory.
     pub fn commit(&mut self, index: Index) {
         let index = index.min(self.last_index);
-        let end = if index == self.settled.index { Some(self.settled.next_offset) } else { self.tail.entry(index).map(|e| e.next_offset) };
+        let end = if index == self.flushed.index { Some(self.flushed.next_offset) } else { self.tail.entry(index).map(|e| e.next_offset) };
         if let (Some(replica), Some(end)) = (&mut self.replica, end) {
             replica.commit(index, end);
         }
     }
 
     /// Truncates a suffix of the log. Fails if the truncation contradicts the group's state.
-    pub fn apply_truncation(&mut self, gone: &Truncation) -> Result<Moved, FormatError> {
+    pub fn apply_truncation(&mut self, truncation: &Truncation) -> Result<MemoryDelta, FormatError> {
         let id = self.id;
-        let wrong = |what: String| Err(FormatError::Shape { what: format!("group {id} truncated to entry {}: {what}", gone.last_index) });
+        let wrong = |what: String| Err(FormatError::Invalid { what: format!("group {id} truncated to entry {}: {what}", truncation.last_index) });
         let Some(replica) = &mut self.replica else { return wrong("not a replica".into()) };
-        if gone.last_index >= self.last_index || gone.end_offset > self.end_offset {
+        if truncation.last_index >= self.last_index || truncation.end_offset > self.end_offset {
             return wrong(format!("it ends with {} at offset {}", self.last_index, self.end_offset));
         }
-        let lasts = self.settled.index.max(replica.hard.commit).max(replica.committed);
-        if gone.last_index < lasts || gone.end_offset < self.settled.next_offset {
-            return wrong(format!("entries up to {lasts} are committed, and flushed up to offset {}", self.settled.next_offset));
+        let commit_floor = self.flushed.index.max(replica.hard.commit).max(replica.committed);
+        if truncation.last_index < commit_floor || truncation.end_offset < self.flushed.next_offset {
+            return wrong(format!("entries up to {commit_floor} are committed, and flushed up to offset {}", self.flushed.next_offset));
         }
         // Check the frame's end offset against the entry in memory.
-        let ends = self.tail.entry(gone.last_index).map_or(gone.end_offset, |last| last.next_offset);
-        if ends != gone.end_offset || gone.end_offset < replica.committed_offset || gone.end_offset < self.start_offset {
-            return wrong(format!("offset {} is not where that entry ends", gone.end_offset));
+        let ends = self.tail.entry(truncation.last_index).map_or(truncation.end_offset, |last| last.next_offset);
+        if ends != truncation.end_offset || truncation.end_offset < replica.committed_offset || truncation.end_offset < self.start_offset {
+            return wrong(format!("offset {} is not where that entry ends", truncation.end_offset));
         }
-        replica.truncate(gone.last_index);
-        for (producer, before) in &gone.producers {
+        replica.truncate(truncation.last_index);
+        for (producer, before) in &truncation.producers {
             self.producers.restore(*producer, before.clone());
         }
-        self.producers.truncate(gone.end_offset);
-        (self.last_index, self.end_offset, self.max_timestamp) = (gone.last_index, gone.end_offset, gone.max_timestamp);
-        if self.synced_index > gone.last_index {
-            (self.synced_index, self.synced_offset) = (gone.last_index, gone.end_offset);
+        self.producers.truncate(truncation.end_offset);
+        (self.last_index, self.end_offset, self.max_timestamp) = (truncation.last_index, truncation.end_offset, truncation.max_timestamp);
+        if self.synced_index > truncation.last_index {
+            (self.synced_index, self.synced_offset) = (truncation.last_index, truncation.end_offset);
         }
-        Ok(self.tail.truncate(gone.last_index))
+        Ok(self.tail.truncate(truncation.last_index))
     }
 
     /// Returns the offset at which a read from `from` starts, or `None` if it is out of range.
@@ -213,7 +213,7 @@ impl Group {
     /// Retention may advance between a consumer's lookup of the log start offset and its first fetch. The consumer would then reset its position, by default to the log end. For a grace period it continues at the new start instead, as it does at a compaction gap.
     #[must_use]
     pub fn readable_from(&self, from: Offset, now_ms: i64) -> Option<Offset> {
-        let (start, end) = (self.start_offset, self.lasting_offset());
+        let (start, end) = (self.start_offset, self.high_watermark());
         if (start..=end).contains(&from) {
             return Some(from);
         }
@@ -225,40 +225,40 @@ impl Group {
     ///
     /// Entries that end before `start` count as flushed, since they will never be written. If no flushed data remains, the next flush starts a new segment.
     #[must_use]
-    pub fn trimmed(&self, start: Offset) -> Option<Settled> {
+    pub fn trimmed(&self, start: Offset) -> Option<Flushed> {
         if start <= self.start_offset {
             return None;
         }
-        if start < self.settled.next_offset {
-            return Some(self.settled);
+        if start < self.flushed.next_offset {
+            return Some(self.flushed);
         }
-        let overtaken = self.tail.last_before(start, self.lasting_index()).filter(|last| last.entry.index > self.settled.index);
-        let settled = overtaken.map_or(self.settled, |last| Settled {
+        let overtaken = self.tail.last_before(start, self.durable_index()).filter(|last| last.entry.index > self.flushed.index);
+        let flushed = overtaken.map_or(self.flushed, |last| Flushed {
             index: last.entry.index,
             term: last.entry.term,
             next_offset: last.next_offset,
             segment: None,
         });
-        Some(Settled { segment: None, ..settled })
+        Some(Flushed { segment: None, ..flushed })
     }
 
     /// Advances the log start offset. [`Tail::trim`] frees the memory once the trim is synced.
-    pub fn apply_trim(&mut self, start: Offset, settled: Settled) -> Result<(), FormatError> {
+    pub fn apply_trim(&mut self, start: Offset, flushed: Flushed) -> Result<(), FormatError> {
         let inside = start > self.start_offset && start <= self.end_offset;
-        if !inside || settled.index < self.settled.index || settled.index > self.last_index || settled.next_offset > self.end_offset {
-            return Err(FormatError::Shape {
+        if !inside || flushed.index < self.flushed.index || flushed.index > self.last_index || flushed.next_offset > self.end_offset {
+            return Err(FormatError::Invalid {
                 what: format!(
                     "group {} trimmed to {start} and flushed up to {}, outside {}..={}",
-                    self.id, settled.next_offset, self.start_offset, self.end_offset
+                    self.id, flushed.next_offset, self.start_offset, self.end_offset
                 ),
             });
         }
         self.start_offset = start;
         self.producers.trim(start);
-        self.settled = settled;
-        if let (Some(replica), None) = (&mut self.replica, settled.segment) {
+        self.flushed = flushed;
+        if let (Some(replica), None) = (&mut self.replica, flushed.segment) {
             // Nothing before it is left.
-            replica.terms.trim(settled.index);
+            replica.terms.trim(flushed.index);
         }
         Ok(())
     }
@@ -266,36 +266,36 @@ impl Group {
     /// Replaces the replica's state with a snapshot, all of it flushed and committed. Fails if the snapshot contradicts the current state.
     ///
     /// The high watermark does not advance until [`Group::installed`] or recovery.
-    pub fn apply_install(&mut self, new: Self) -> Result<Moved, FormatError> {
+    pub fn apply_install(&mut self, new: Self) -> Result<MemoryDelta, FormatError> {
         let id = self.id;
-        let wrong = |what: String| Err(FormatError::Shape { what: format!("group {id} as of entry {}: {what}", new.last_index) });
+        let wrong = |what: String| Err(FormatError::Invalid { what: format!("group {id} as of entry {}: {what}", new.last_index) });
         let (Some(before), Some(after)) = (&self.replica, &new.replica) else { return wrong("not a replica".into()) };
         let (index, end) = (new.last_index, new.end_offset);
         if after.installs != before.installs.wrapping_add(1) {
             return wrong(format!("snapshot {} follows {}", after.installs, before.installs));
         }
-        if index <= before.committed.max(before.hard.commit).max(self.settled.index) || new.start_offset < self.start_offset {
+        if index <= before.committed.max(before.hard.commit).max(self.flushed.index) || new.start_offset < self.start_offset {
             let (committed, start) = (before.committed, self.start_offset);
             return wrong(format!("it is committed up to entry {committed} already, and begins at offset {start}"));
         }
-        if (new.settled.index, new.settled.next_offset, after.hard.commit) != (index, end, index)
-            || after.terms.last() != Some(new.settled.term)
+        if (new.flushed.index, new.flushed.next_offset, after.hard.commit) != (index, end, index)
+            || after.terms.last() != Some(new.flushed.term)
             || after.members.index > index
         {
             return wrong("the snapshot is not fully flushed and committed".into());
         }
         let (old, hard) = (before.hard, after.hard);
-        if hard.term < old.term || (hard.term == old.term && hard.vote != old.vote) || hard.term < new.settled.term {
+        if hard.term < old.term || (hard.term == old.term && hard.vote != old.vote) || hard.term < new.flushed.term {
             return wrong(format!("voted for {} in term {}, and now for {} in term {}", old.vote, old.term, hard.vote, hard.term));
         }
-        let life = before.truncations.wrapping_add(1);
-        let moved = Moved { unsettled: self.tail.unsettled_bytes(), cached_in: 0, cached_out: self.tail.cached_bytes() };
-        let seen = (self.lasting_index(), self.lasting_offset().max(new.start_offset));
+        let incarnation = before.truncations.wrapping_add(1);
+        let moved = MemoryDelta { unflushed: self.tail.unflushed_bytes(), cached_in: 0, cached_out: self.tail.cached_bytes() };
+        let seen = (self.durable_index(), self.high_watermark().max(new.start_offset));
         let (retain_at_ms, compact_at_ms) = (self.retain_at_ms, self.compact_at_ms);
         *self = Self { slot: self.slot, queued: self.queued, retain_at_ms, compact_at_ms, ..new };
         (self.synced_index, self.synced_offset) = seen;
         if let Some(replica) = &mut self.replica {
-            replica.truncations = life;
+            replica.truncations = incarnation;
             replica.commit(index, end);
         }
         Ok(moved)
@@ -303,45 +303,45 @@ impl Group {
 
     /// Makes an installed snapshot readable once its control frame is synced.
     pub fn installed(&mut self) {
-        if self.synced_index < self.settled.index {
-            (self.synced_index, self.synced_offset) = (self.settled.index, self.settled.next_offset);
+        if self.synced_index < self.flushed.index {
+            (self.synced_index, self.synced_offset) = (self.flushed.index, self.flushed.next_offset);
         }
-        self.noted = self.noted.max(self.settled.segment.map(|s| s.base_offset));
+        self.synced_active_base = self.synced_active_base.max(self.flushed.segment.map(|s| s.base_offset));
     }
 
     /// Advances the flush position. Fails if the new position is out of range.
-    pub fn apply_settled(&mut self, settled: Settled) -> Result<(), FormatError> {
+    pub fn apply_flushed(&mut self, flushed: Flushed) -> Result<(), FormatError> {
         // A roll to an empty segment changes only the segment.
-        let begun = |new: Settled| new.segment.map(|s| s.base_offset) > self.settled.segment.map(|s| s.base_offset);
+        let begun = |new: Flushed| new.segment.map(|s| s.base_offset) > self.flushed.segment.map(|s| s.base_offset);
         let follows =
-            settled.index > self.settled.index || (Settled { segment: self.settled.segment, ..settled } == self.settled && begun(settled));
-        if !follows || settled.index > self.last_index || settled.next_offset > self.end_offset {
-            return Err(FormatError::Shape {
+            flushed.index > self.flushed.index || (Flushed { segment: self.flushed.segment, ..flushed } == self.flushed && begun(flushed));
+        if !follows || flushed.index > self.last_index || flushed.next_offset > self.end_offset {
+            return Err(FormatError::Invalid {
                 what: format!(
                     "group {} flushed up to entry {}, which lies outside {}..={}",
-                    self.id, settled.index, self.settled.index, self.last_index
+                    self.id, flushed.index, self.flushed.index, self.last_index
                 ),
             });
         }
-        self.settled = settled;
+        self.flushed = flushed;
         Ok(())
     }
 
     /// Makes the durably flushed entries up to `index` evictable.
-    pub fn release(&mut self, index: Index) -> Moved {
+    pub fn release(&mut self, index: Index) -> MemoryDelta {
         self.tail.release(index)
     }
 
     /// Marks all entries as synced, after recovery has read them.
     pub fn sync_all(&mut self) {
-        self.noted = self.settled.segment.map(|s| s.base_offset);
+        self.synced_active_base = self.flushed.segment.map(|s| s.base_offset);
         self.synced_index = self.last_index;
         self.synced_offset = self.end_offset;
         // Flushed entries are committed, even if the journal has no record of that.
         let committed = self.replica.as_ref().map_or(self.last_index, |replica| replica.hard.commit);
-        self.commit(committed.max(self.settled.index));
+        self.commit(committed.max(self.flushed.index));
         // So is the entry at the log start offset: only committed entries are trimmed.
-        if self.lasting_offset() < self.start_offset
+        if self.high_watermark() < self.start_offset
             && let Some(first) = self.tail.ending_from(self.start_offset)
         {
             self.commit(first);
@@ -350,16 +350,16 @@ impl Group {
 
     /// Returns the unflushed bytes, synced or not.
     #[must_use]
-    pub fn unsettled_bytes(&self) -> usize {
-        self.tail.unsettled_bytes()
+    pub fn unflushed_bytes(&self) -> usize {
+        self.tail.unflushed_bytes()
     }
 
     /// Checks that no position is past the log end and that the counters are far from overflow.
-    pub fn sound(&self) -> Result<(), FormatError> {
+    pub fn validate(&self) -> Result<(), FormatError> {
         let bound = i64::MAX as u64;
         let wrong = if self.start_offset > self.end_offset {
             "starts after its end"
-        } else if self.settled.index > self.last_index || self.settled.next_offset > self.end_offset {
+        } else if self.flushed.index > self.last_index || self.flushed.next_offset > self.end_offset {
             "is flushed past its end"
         } else if self.replica.as_ref().is_some_and(|replica| replica.hard.commit > self.last_index) {
             "is committed past its end"
@@ -370,16 +370,16 @@ impl Group {
         } else {
             return Ok(());
         };
-        Err(FormatError::Shape { what: format!("group {} {wrong}", self.id) })
+        Err(FormatError::Invalid { what: format!("group {} {wrong}", self.id) })
     }
 
     /// Asserts the invariants.
     pub fn check(&self) {
-        self.sound().expect("group state was validated during recovery and must stay valid");
+        self.validate().expect("group state was validated during recovery and must stay valid");
         assert!(self.synced_index <= self.last_index && self.synced_offset <= self.end_offset, "group {} synced past its end", self.id);
         if let Some(replica) = &self.replica {
-            let (settled, committed) = (self.settled.index, replica.committed);
-            assert!(settled <= committed && committed <= self.last_index, "group {}: {settled} flushed, {committed} committed", self.id);
+            let (flushed, committed) = (self.flushed.index, replica.committed);
+            assert!(flushed <= committed && committed <= self.last_index, "group {}: {flushed} flushed, {committed} committed", self.id);
             assert!(replica.committed_offset <= self.end_offset, "group {} is committed past its end", self.id);
             assert!(self.last_index.0 == 0 || replica.terms.last().is_some(), "group {} has entries without terms", self.id);
         }

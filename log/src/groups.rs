@@ -7,11 +7,11 @@
 use crate::{
     deadlines::{Deadlines, NEVER},
     group::Group,
-    journal::gather::Touched,
+    journal::batch::Touched,
     replica::Truncation,
     retention,
     segment::compact::seal_after_ms,
-    tail::{Moved, TailEntry},
+    tail::{MemoryDelta, TailEntry},
 };
 use millpond_runtime::{FxHashMap, GroupId, Index, Offset};
 use std::{
@@ -29,8 +29,8 @@ pub struct Groups {
     cache: VecDeque<(GroupId, Index)>,
     ready: VecDeque<GroupId>,
     /// Pin counts of journal files that hold removed entries whose removal is not yet synced.
-    held: BTreeMap<u64, usize>,
-    unsettled_bytes: usize,
+    pinned: BTreeMap<u64, usize>,
+    unflushed_bytes: usize,
     cached_bytes: usize,
     /// Next retention check of each group.
     retention: Deadlines,
@@ -46,18 +46,18 @@ impl Groups {
     pub fn new(groups: BTreeMap<GroupId, Group>, node_id: u64, now_ms: i64) -> Self {
         let ids: Vec<GroupId> = groups.keys().copied().collect();
         let mut all = Self {
-            unsettled_bytes: groups.values().map(|g| g.tail.unsettled_bytes()).sum(),
+            unflushed_bytes: groups.values().map(|g| g.tail.unflushed_bytes()).sum(),
             cached_bytes: groups.values().map(|g| g.tail.cached_bytes()).sum(),
             groups: groups.into_iter().map(|(id, group)| (id, Box::new(group))).collect(),
             node_id,
             ..Self::default()
         };
         for id in ids {
-            all.refile(id);
-            let first_look_ms = all.get(id).map_or(now_ms, |g| retention::first_look_ms(id, &g.config, now_ms));
-            all.retain_by(id, first_look_ms);
+            all.update_needed_file(id);
+            let first_check_ms = all.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
+            all.retain_by(id, first_check_ms);
             if all.get(id).is_some_and(|g| g.config.compact) {
-                all.compact_by(id, first_look_ms);
+                all.compact_by(id, first_check_ms);
             }
         }
         all
@@ -101,8 +101,8 @@ impl Groups {
 
     /// Returns the memory used by unflushed entries.
     #[must_use]
-    pub fn unsettled_bytes(&self) -> usize {
-        self.unsettled_bytes
+    pub fn unflushed_bytes(&self) -> usize {
+        self.unflushed_bytes
     }
 
     /// Returns the memory used by cached, flushed entries.
@@ -121,7 +121,7 @@ impl Groups {
         let mut group = self.groups.remove(&id)?;
         self.retention.set(id, &mut group.retain_at_ms, NEVER);
         self.compaction.set(id, &mut group.compact_at_ms, NEVER);
-        self.unsettled_bytes -= group.tail.unsettled_bytes();
+        self.unflushed_bytes -= group.tail.unflushed_bytes();
         self.cached_bytes -= group.tail.cached_bytes();
         Some(*group)
     }
@@ -137,11 +137,11 @@ impl Groups {
     pub fn push(&mut self, id: GroupId, cost: usize, push: impl FnOnce(&mut Group)) -> Option<&mut Group> {
         let group = self.groups.get_mut(&id)?;
         push(group);
-        self.unsettled_bytes += cost;
+        self.unflushed_bytes += cost;
         if let Some(last) = group.tail.last().filter(|last| last.next_offset > last.entry.base_offset) {
             self.retention.no_later(id, &mut group.retain_at_ms, retention::deadline_of(last, &group.config));
         }
-        if group.tail.unsettled() == 1 {
+        if group.tail.unflushed() == 1 {
             let file = group.tail.needed_file();
             if let Some(file) = file
                 && let std::collections::btree_map::Entry::Vacant(free) = self.needed_of.entry(id)
@@ -156,13 +156,13 @@ impl Groups {
     /// Returns the oldest journal file with entries that recovery would need.
     #[must_use]
     pub fn needed_file(&self) -> Option<u64> {
-        let unsettled = self.needed.first().map(|(file, _)| *file);
-        let held = self.held.first_key_value().map(|(file, _)| *file);
-        unsettled.into_iter().chain(held).min()
+        let unflushed = self.needed.first().map(|(file, _)| *file);
+        let held = self.pinned.first_key_value().map(|(file, _)| *file);
+        unflushed.into_iter().chain(held).min()
     }
 
     /// Returns the groups with unflushed entries, ordered by the journal file they pin, oldest first.
-    pub fn by_need(&self) -> impl Iterator<Item = (u64, GroupId)> {
+    pub fn by_oldest_file(&self) -> impl Iterator<Item = (u64, GroupId)> {
         self.needed.iter().copied()
     }
 
@@ -172,9 +172,9 @@ impl Groups {
     #[must_use]
     pub fn largest(&self, n: usize) -> Vec<GroupId> {
         let has_more =
-            |g: &&Group| g.lasting_index() > g.settled.index && g.tail.first_unsettled().is_some_and(|first| first > g.settled.index);
+            |g: &&Group| g.durable_index() > g.flushed.index && g.tail.first_unflushed().is_some_and(|first| first > g.flushed.index);
         let groups = self.needed_of.keys().filter_map(|id| self.get(*id)).filter(has_more);
-        let mut all: Vec<_> = groups.map(|g| (Reverse(g.tail.unsettled_bytes()), g.id)).collect();
+        let mut all: Vec<_> = groups.map(|g| (Reverse(g.tail.unflushed_bytes()), g.id)).collect();
         if n < all.len() {
             all.select_nth_unstable(n);
             all.truncate(n);
@@ -186,7 +186,7 @@ impl Groups {
     /// Releases entries up to `index` once their `Flushed` frame is synced. `segment` is the base offset of the segment that the frame names.
     pub fn release(&mut self, id: GroupId, index: Index, segment: Offset) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        group.noted = Some(segment);
+        group.synced_active_base = Some(segment);
         // A segment may have been sealed.
         if group.config.compact {
             self.compaction.no_later(id, &mut group.compact_at_ms, 0);
@@ -199,28 +199,28 @@ impl Groups {
             self.cache.push_back((id, index));
         }
         self.account(moved);
-        self.refile(id);
+        self.update_needed_file(id);
     }
 
     /// Frees entries before `start` once the `Trim` frame is synced.
     pub fn trim(&mut self, id: GroupId, start: Offset) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         // Keep unflushed Raft entries committed since the trim: recovery expects them.
-        let moved = group.tail.trim(start, group.settled.index);
+        let moved = group.tail.trim(start, group.flushed.index);
         self.account(moved);
-        self.refile(id);
+        self.update_needed_file(id);
     }
 
     /// Truncates a replica's log and pins `file`, the journal file of the oldest removed entry. Call `unpin` once the `Truncate` frame is synced.
     ///
     /// # Panics
     /// If the truncation was not computed from the group's current state.
-    pub fn truncate(&mut self, id: GroupId, gone: &Truncation, file: u64) {
+    pub fn truncate(&mut self, id: GroupId, truncation: &Truncation, file: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let moved = group.apply_truncation(gone).expect("the truncation was computed from this group");
-        *self.held.entry(file).or_default() += 1;
+        let moved = group.apply_truncation(truncation).expect("the truncation was computed from this group");
+        *self.pinned.entry(file).or_default() += 1;
         self.account(moved);
-        self.refile(id);
+        self.update_needed_file(id);
     }
 
     /// Replaces a replica's state with a snapshot and pins `file`, the journal file of its oldest unflushed entry, if any. Call `unpin` once the `Install` frame is synced.
@@ -231,30 +231,30 @@ impl Groups {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let moved = group.apply_install(new).expect("the new state was derived from this group");
         if let Some(file) = file {
-            *self.held.entry(file).or_default() += 1;
+            *self.pinned.entry(file).or_default() += 1;
         }
         self.account(moved);
-        self.refile(id);
+        self.update_needed_file(id);
     }
 
     /// Handles the sync of an `Install` frame. Returns the high watermark if it advanced.
-    pub fn installed(&mut self, id: GroupId, settle_bytes: usize) -> Option<Offset> {
-        self.advance(id, settle_bytes, Group::installed)
+    pub fn installed(&mut self, id: GroupId, threshold_bytes: usize) -> Option<Offset> {
+        self.advance(id, threshold_bytes, Group::installed)
     }
 
     /// Releases a pin taken by [`Groups::truncate`] or [`Groups::install`].
-    pub fn let_go(&mut self, file: u64) {
-        if let Some(held) = self.held.get_mut(&file) {
+    pub fn unpin(&mut self, file: u64) {
+        if let Some(held) = self.pinned.get_mut(&file) {
             *held -= 1;
             if *held == 0 {
-                self.held.remove(&file);
+                self.pinned.remove(&file);
             }
         }
     }
 
     /// Commits a replica's entries up to `index` and queues the group if it has reached its flush threshold. Returns the high watermark if it advanced.
-    pub fn commit(&mut self, id: GroupId, index: Index, settle_bytes: usize) -> Option<Offset> {
-        self.advance(id, settle_bytes, |group| group.commit(index))
+    pub fn commit(&mut self, id: GroupId, index: Index, threshold_bytes: usize) -> Option<Offset> {
+        self.advance(id, threshold_bytes, |group| group.commit(index))
     }
 
     /// Evicts flushed entries, oldest first, until at most `bytes` remain cached.
@@ -269,23 +269,23 @@ impl Groups {
     }
 
     /// Marks entries as synced and queues the group if it has reached its flush threshold. Returns the high watermark if it advanced.
-    pub(crate) fn synced(&mut self, touched: &Touched, settle_bytes: usize) -> Option<Offset> {
-        self.advance(touched.group, settle_bytes, |group| {
+    pub(crate) fn synced(&mut self, touched: &Touched, threshold_bytes: usize) -> Option<Offset> {
+        self.advance(touched.group, threshold_bytes, |group| {
             // After a truncation the replacement entries are in a later journal commit.
-            if touched.life == group.life() {
+            if touched.incarnation == group.incarnation() {
                 (group.synced_index, group.synced_offset) = (touched.index, touched.end);
             }
         })
     }
 
     /// Applies `change`, schedules flush and compaction, and returns the high watermark if it advanced.
-    fn advance(&mut self, id: GroupId, settle_bytes: usize, change: impl FnOnce(&mut Group)) -> Option<Offset> {
+    fn advance(&mut self, id: GroupId, threshold_bytes: usize, change: impl FnOnce(&mut Group)) -> Option<Offset> {
         let group = self.groups.get_mut(&id)?;
-        let before = group.lasting_offset();
+        let before = group.high_watermark();
         change(group);
-        let now = group.lasting_offset();
-        let enough = enough(self.node_id, id, group.settled.index, settle_bytes);
-        if !group.queued && group.tail.unsettled_bytes() >= enough && group.lasting_index() > group.settled.index {
+        let now = group.high_watermark();
+        let enough = flush_threshold(self.node_id, id, group.flushed.index, threshold_bytes);
+        if !group.queued && group.tail.unflushed_bytes() >= enough && group.durable_index() > group.flushed.index {
             group.queued = true;
             self.ready.push_back(id);
         }
@@ -301,13 +301,13 @@ impl Groups {
     }
 
     /// Handles the clock becoming trusted. Earlier entries count as arriving now, and retention is rescheduled because its deadlines used the local clock.
-    pub fn begin_time(&mut self, now_ms: i64) {
+    pub fn on_clock_trusted(&mut self, now_ms: i64) {
         for id in self.ids() {
             if let Some(g) = self.get_mut(id) {
                 g.tail.bound_arrivals(now_ms);
             }
-            let first_look_ms = self.get(id).map_or(now_ms, |g| retention::first_look_ms(id, &g.config, now_ms));
-            self.retain_by(id, first_look_ms);
+            let first_check_ms = self.get(id).map_or(now_ms, |g| retention::first_check_ms(id, &g.config, now_ms));
+            self.retain_by(id, first_check_ms);
         }
     }
 
@@ -360,19 +360,19 @@ impl Groups {
 
     /// Returns a group's committed, synced and unflushed entries up to `upto`, oldest first.
     #[must_use]
-    pub fn settleable(&self, id: GroupId, upto: Index, bytes_max: usize) -> Vec<TailEntry> {
+    pub fn flushable(&self, id: GroupId, upto: Index, bytes_max: usize) -> Vec<TailEntry> {
         self.groups
             .get(&id)
-            .map_or_else(Vec::new, |g| g.tail.gather(g.settled.index, g.lasting_index().min(upto), bytes_max).cloned().collect())
+            .map_or_else(Vec::new, |g| g.tail.range(g.flushed.index, g.durable_index().min(upto), bytes_max).cloned().collect())
     }
 
-    fn account(&mut self, moved: Moved) {
-        self.unsettled_bytes -= moved.unsettled;
+    fn account(&mut self, moved: MemoryDelta) {
+        self.unflushed_bytes -= moved.unflushed;
         self.cached_bytes += moved.cached_in;
         self.cached_bytes -= moved.cached_out;
     }
 
-    fn refile(&mut self, id: GroupId) {
+    fn update_needed_file(&mut self, id: GroupId) {
         let now = self.groups.get(&id).and_then(|g| g.tail.needed_file());
         let before = match now {
             Some(file) => self.needed_of.insert(id, file),
@@ -391,7 +391,7 @@ impl Groups {
     /// Asserts the invariants.
     pub fn check(&self) {
         let sum = |f: fn(&Group) -> usize| self.iter().map(f).sum::<usize>();
-        assert!(sum(|g| g.tail.unsettled_bytes()) == self.unsettled_bytes, "unflushed bytes are miscounted");
+        assert!(sum(|g| g.tail.unflushed_bytes()) == self.unflushed_bytes, "unflushed bytes are miscounted");
         assert!(sum(|g| g.tail.cached_bytes()) == self.cached_bytes, "cached bytes are miscounted");
         assert!(self.needed.len() == self.needed_of.len(), "the two lists of needed files differ");
         assert!(self.compaction.len() == self.iter().filter(|g| g.compact_at_ms != NEVER).count(), "compaction deadlines do not match the groups");
@@ -412,11 +412,11 @@ impl Groups {
 /// Returns a group's flush threshold, between half and all of `threshold_bytes`.
 ///
 /// The jitter varies by group, flush and node. Without it, groups that grow at the same rate would flush together and delay requests, and so would a majority of one group's replicas.
-fn enough(node_id: u64, id: GroupId, settled: Index, settle_bytes: usize) -> usize {
+fn flush_threshold(node_id: u64, id: GroupId, flushed: Index, threshold_bytes: usize) -> usize {
     let (one, other) = (0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9);
-    let mixed = (id.0.rotate_left(32) ^ settled.0).wrapping_mul(one) ^ node_id.wrapping_mul(other);
+    let mixed = (id.0.rotate_left(32) ^ flushed.0).wrapping_mul(one) ^ node_id.wrapping_mul(other);
     let part = (mixed ^ (mixed >> 29)).wrapping_mul(other) >> 56;
-    settle_bytes - settle_bytes / 2 * part as usize / 256
+    threshold_bytes - threshold_bytes / 2 * part as usize / 256
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 
 use crate::{
     journal::checkpoint::decode_group,
-    journal::format::{FILE_MAGIC, FIRST_FLUSH, FLUSH_HEADER_BYTES, FileHeader, FlushHeader, Frame, FrameKind, Frames, Settled},
-    journal::sector::{self, place},
+    journal::format::{FILE_MAGIC, FIRST_COMMIT, COMMIT_HEADER_BYTES, FileHeader, CommitHeader, Frame, FrameKind, Frames, Flushed},
+    journal::sector::{self, disk_offset},
     journal::walk::{Fault, read_body},
     replica::{HardState, Members, Truncation},
     segment,
@@ -45,37 +45,37 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
     let _ = writeln!(
         out,
         "journal file {} of log directory {}, node {}, cluster {:016x}: {} bytes, nonce {:016x}",
-        file.file_seq, file.home, file.node_id, file.cluster_id, file.file_len, file.nonce
+        file.file_seq, file.log_dir, file.node_id, file.cluster_id, file.file_len, file.nonce
     );
-    let mut position = FIRST_FLUSH as usize;
-    let mut last: Option<(FlushHeader, u32)> = None;
+    let mut position = FIRST_COMMIT as usize;
+    let mut last: Option<(CommitHeader, u32)> = None;
     let mut skipped: Option<usize> = None;
-    while position + FLUSH_HEADER_BYTES <= bytes.len() {
-        let Some((header, crc)) = FlushHeader::decode(&bytes[position..]).ok().filter(|(h, _)| h.belongs(&file, position as u64)) else {
-            if sector::head_is_rotten(file.nonce, position as u64, &bytes[position..bytes.len().min(position + BLOCK_BYTES)]) {
+    while position + COMMIT_HEADER_BYTES <= bytes.len() {
+        let Some((header, crc)) = CommitHeader::decode(&bytes[position..]).ok().filter(|(h, _)| h.belongs(&file, position as u64)) else {
+            if sector::head_is_corrupt(file.nonce, position as u64, &bytes[position..bytes.len().min(position + BLOCK_BYTES)]) {
                 let _ = writeln!(out, "DAMAGED at byte {position}: corrupt commit header");
             }
             skipped.get_or_insert(position);
             position += BLOCK_BYTES;
             continue;
         };
-        let follows = last.is_none_or(|(before, crc)| header.flush_seq == before.flush_seq + 1 && header.prev_crc == crc);
+        let follows = last.is_none_or(|(before, crc)| header.commit_seq == before.commit_seq + 1 && header.prev_crc == crc);
         match skipped.take() {
             // An older commit after a newer one was discarded by crash recovery.
-            Some(_) if last.is_some_and(|(before, _)| header.flush_seq <= before.flush_seq) => {}
+            Some(_) if last.is_some_and(|(before, _)| header.commit_seq <= before.commit_seq) => {}
             Some(from) => {
                 let _ = writeln!(
                     out,
                     "DAMAGED at byte {from}: commit {} at byte {position} proves that something was synced here",
-                    header.flush_seq
+                    header.commit_seq
                 );
             }
             None if !follows => {
-                let _ = writeln!(out, "DAMAGED at byte {position}: commit {} does not follow the one before", header.flush_seq);
+                let _ = writeln!(out, "DAMAGED at byte {position}: commit {} does not follow the one before", header.commit_seq);
             }
             None => {}
         }
-        position += describe_flush(&mut out, &header, &bytes[position..], entries_too);
+        position += describe_commit(&mut out, &header, &bytes[position..], entries_too);
         last = Some((header, crc));
     }
     let end = skipped.unwrap_or(position);
@@ -84,20 +84,20 @@ fn describe_journal(bytes: &[u8], entries_too: bool) -> String {
 }
 
 /// Describes one commit and returns the number of bytes to advance.
-fn describe_flush(out: &mut String, header: &FlushHeader, bytes: &[u8], entries_too: bool) -> usize {
+fn describe_commit(out: &mut String, header: &CommitHeader, bytes: &[u8], entries_too: bool) -> usize {
     let what = if header.frames == 0 {
         "sync marker for the previous commit".to_owned()
     } else {
         format!("{} frames, {} bytes", header.frames, header.body_len)
     };
-    let _ = writeln!(out, "byte {:>10}  commit {:>8}  {what}", header.position, header.flush_seq);
+    let _ = writeln!(out, "byte {:>10}  commit {:>8}  {what}", header.position, header.commit_seq);
     let len = header.disk_len() as usize;
     let mut body = Vec::new();
     let fault = match read_body(header, bytes, &mut body) {
         Ok(()) => None,
         Err(Fault::Torn { position }) => Some((position, "a sector was never written; torn if nothing valid follows".to_owned())),
-        Err(Fault::Rotten { position }) => Some((position, "corrupt sector".to_owned())),
-        Err(Fault::Senseless(error)) => Some((header.position, error.to_string())),
+        Err(Fault::Corrupt { position }) => Some((position, "corrupt sector".to_owned())),
+        Err(Fault::Malformed(error)) => Some((header.position, error.to_string())),
     };
     if let Some((position, what)) = fault {
         let _ = writeln!(out, "DAMAGED at byte {position}: {what}");
@@ -111,9 +111,9 @@ fn describe_flush(out: &mut String, header: &FlushHeader, bytes: &[u8], entries_
     len
 }
 
-fn describe_frame(out: &mut String, flush_at: u64, frame: &Frame<'_>) {
+fn describe_frame(out: &mut String, commit_at: u64, frame: &Frame<'_>) {
     let head = &frame.head;
-    let at = flush_at + place(FLUSH_HEADER_BYTES + frame.at) as u64;
+    let at = commit_at + disk_offset(COMMIT_HEADER_BYTES + frame.at) as u64;
     let _ = write!(out, "byte {at:>10}    {:?} group {}", head.kind, head.group);
     let mut r = Reader::new(frame.payload);
     let _ = match head.kind {
@@ -131,7 +131,7 @@ fn describe_frame(out: &mut String, flush_at: u64, frame: &Frame<'_>) {
             ),
             Err(error) => writeln!(out, " entry {}: no batch: {error}", head.index),
         },
-        FrameKind::Settled => match Settled::decode(&mut r) {
+        FrameKind::Flushed => match Flushed::decode(&mut r) {
             Ok(s) => writeln!(out, " up to entry {}, offset {}, in {:?}", s.index, s.next_offset, s.segment),
             Err(error) => writeln!(out, ": {error}"),
         },

@@ -22,10 +22,10 @@
 //! - `waiters`: tasks waiting for a sync
 
 pub mod checkpoint;
-pub(crate) mod company;
+pub(crate) mod commit_delay;
 pub mod file;
 pub mod format;
-pub(crate) mod gather;
+pub(crate) mod batch;
 pub(crate) mod layout;
 pub(crate) mod prepare;
 pub mod recovery;
@@ -41,10 +41,10 @@ use crate::{
     lsn::Lsn,
     stats::LogStats,
 };
-use company::Company;
+use commit_delay::CommitDelay;
 use file::JournalFile;
-use format::{FIRST_FLUSH, FRAME_HEAD_BYTES, FrameHead, flush_disk_len};
-use gather::{Gather, Then, Touched};
+use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FrameHead, commit_disk_len};
+use batch::{JournalBatch, AfterSync, Touched};
 use layout::{Class, Fit, Layout};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use sector::{Seal, Stamps};
@@ -78,15 +78,15 @@ pub(crate) struct Journal<R: Rt> {
     /// Files may be needed, or may have become free.
     pub(crate) files: Notify,
     /// Signalled when a commit finishes and no other is pending.
-    pub(crate) quiet: Notify,
+    pub(crate) idle: Notify,
     /// Signalled when all appends that the commit delay waits for have arrived.
-    pub(crate) together: Notify,
+    pub(crate) batch_complete: Notify,
 }
 
 /// Mutable state of the journal.
 pub(crate) struct State<R: Rt> {
-    pub(crate) open: Option<Gather<Buf<R>>>,
-    pub(crate) sealed: VecDeque<Gather<Buf<R>>>,
+    pub(crate) open: Option<JournalBatch<Buf<R>>>,
+    pub(crate) sealed: VecDeque<JournalBatch<Buf<R>>>,
     /// File in which the next batch starts, at `position`.
     pub(crate) file_seq: u64,
     pub(crate) position: u64,
@@ -97,21 +97,21 @@ pub(crate) struct State<R: Rt> {
     pub(crate) spares: BTreeSet<u64>,
     pub(crate) next_file_seq: u64,
     /// Sequence number of the next commit; `prev_crc` is the header CRC of the previous one.
-    pub(crate) flush_seq: u64,
+    pub(crate) commit_seq: u64,
     pub(crate) prev_crc: u32,
     /// Source of sector stamps for future commits.
     pub(crate) stamps: Stamps,
     pub(crate) last_lsn: Lsn,
     pub(crate) synced_lsn: Lsn,
     /// Batch counter, used to detect whether the open batch has already touched a group.
-    pub(crate) gather_no: u64,
+    pub(crate) batch_no: u64,
     pub(crate) unsynced_bytes: usize,
     /// On-disk size of the last checkpoint, as an estimate for the next one.
     pub(crate) checkpoint_bytes: u64,
     /// Buffer size hint for the next batch: the size of the last one.
     pub(crate) capacity_hint: usize,
     pub(crate) waiters: Waiters,
-    pub(crate) company: Company,
+    pub(crate) commit_delay: CommitDelay,
     /// Whether a sync marker for the last commit is due.
     pub(crate) mark_wanted: bool,
     /// Whether the last commit was a sync marker or needs none.
@@ -138,25 +138,25 @@ impl<R: Rt> State<R> {
 
     /// Seals the open batch and advances the write position past it.
     pub(crate) fn seal(&mut self) {
-        if let Some(gather) = self.open.take() {
-            self.position = gather.position + gather.disk_len();
-            self.capacity_hint = gather.body_len();
-            self.sealed.push_back(gather);
+        if let Some(batch) = self.open.take() {
+            self.position = batch.position + batch.disk_len();
+            self.capacity_hint = batch.body_len();
+            self.sealed.push_back(batch);
         }
     }
 
     fn begin(&mut self, need: usize, config: &LogConfig) {
-        let capacity = self.capacity_hint.next_power_of_two().clamp(4 * BLOCK_BYTES, config.flush_bytes_max.max(4 * BLOCK_BYTES));
-        self.begin_in(capacity.max(flush_disk_len(need) as usize).next_multiple_of(BLOCK_BYTES));
+        let capacity = self.capacity_hint.next_power_of_two().clamp(4 * BLOCK_BYTES, config.commit_bytes_max.max(4 * BLOCK_BYTES));
+        self.begin_in(capacity.max(commit_disk_len(need) as usize).next_multiple_of(BLOCK_BYTES));
     }
 
     /// Opens a batch with a buffer of `capacity` bytes.
     pub(crate) fn begin_in(&mut self, capacity: usize) {
         let live = self.live.back().expect("a journal has a live file from the moment it is opened");
         let buf = live.file.file.buf(capacity);
-        let seal = Seal { nonce: live.file.header.nonce, stamp: self.stamps.draw() };
-        self.gather_no += 1;
-        self.open = Some(Gather::new(buf, seal, self.file_seq, self.position, self.last_lsn));
+        let seal = Seal { nonce: live.file.header.nonce, stamp: self.stamps.next_stamp() };
+        self.batch_no += 1;
+        self.open = Some(JournalBatch::new(buf, seal, self.file_seq, self.position, self.last_lsn));
     }
 
     /// Switches to the next prepared file and starts it with the checkpoint.
@@ -164,12 +164,12 @@ impl<R: Rt> State<R> {
         let file = self.prepared.pop_front().expect("the layout found a prepared file");
         self.file_seq = file.header.file_seq;
         self.file_len = file.header.file_len;
-        self.position = FIRST_FLUSH;
+        self.position = FIRST_COMMIT;
         self.live.push_back(Live { file, checkpointed: false });
         let last_lsn = self.last_lsn;
         for (head, payload) in checkpoint {
             let need = FRAME_HEAD_BYTES + payload.len();
-            if self.open.as_ref().is_some_and(|open| open.disk_len_with(payload.len()) > config.flush_bytes_max as u64) {
+            if self.open.as_ref().is_some_and(|open| open.disk_len_with(payload.len()) > config.commit_bytes_max as u64) {
                 self.seal();
             }
             if self.open.is_none() {
@@ -179,16 +179,16 @@ impl<R: Rt> State<R> {
         }
         let file_seq = self.file_seq;
         if let Some(open) = &mut self.open {
-            open.then.push(Then::Checkpointed(file_seq));
+            open.after_sync.push(AfterSync::Checkpointed(file_seq));
         }
-        self.checkpoint_bytes = self.open.as_ref().map_or(self.position, |open| open.position + open.disk_len()) - FIRST_FLUSH;
+        self.checkpoint_bytes = self.open.as_ref().map_or(self.position, |open| open.position + open.disk_len()) - FIRST_COMMIT;
         // Later frames may share the checkpoint's last commit.
     }
 
     fn put_frame(&mut self, head: &FrameHead, payload: &[u8], lsn: Lsn) {
         let need = FRAME_HEAD_BYTES + payload.len();
         let open = self.open.as_mut().expect("space was reserved, so a batch is open");
-        let total = flush_disk_len(open.body_len() + need) as usize;
+        let total = commit_disk_len(open.body_len() + need) as usize;
         if total > open.capacity() {
             let live = self.live.back().expect("a journal has a live file from the moment it is opened");
             open.grow(live.file.file.buf(total.next_power_of_two()));
@@ -201,7 +201,7 @@ impl<R: Rt> Journal<R> {
     /// Reserves space for the next frame, with `payload_len` bytes of payload. Changes nothing on error.
     ///
     /// Rolls to the next file if necessary; `checkpoint` then supplies the state of the groups before the frame.
-    pub(crate) fn make_room(&self, payload_len: usize, class: Class, checkpoint: impl FnOnce() -> Vec<(FrameHead, Vec<u8>)>) -> Result<()> {
+    pub(crate) fn reserve(&self, payload_len: usize, class: Class, checkpoint: impl FnOnce() -> Vec<(FrameHead, Vec<u8>)>) -> Result<()> {
         let mut state = self.state.borrow_mut();
         let state = &mut *state;
         if let Some(why) = &state.stopped {
@@ -211,13 +211,13 @@ impl<R: Rt> Journal<R> {
         let layout = state.layout(&self.config);
         if let Some(open) = &state.open {
             let len = open.disk_len_with(payload_len);
-            if len <= self.config.flush_bytes_max as u64 && layout.fits_at(open.position, len, class) {
+            if len <= self.config.commit_bytes_max as u64 && layout.fits_at(open.position, len, class) {
                 return Ok(());
             }
         }
         // The open batch would be sealed, so check the space after it.
         let position = state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
-        match (Layout { position, ..layout }).fit(flush_disk_len(need), class) {
+        match (Layout { position, ..layout }).fit(commit_disk_len(need), class) {
             Fit::Here => {
                 state.seal();
                 state.begin(need, &self.config);
@@ -225,9 +225,9 @@ impl<R: Rt> Journal<R> {
             }
             Fit::Next => {
                 let frames = checkpoint();
-                let len = flush_disk_len(frames.iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum());
-                let flushes = len / self.config.flush_bytes_max as u64 + 2;
-                let len = len + flushes * (2 * BLOCK_BYTES) as u64 + flush_disk_len(need);
+                let len = commit_disk_len(frames.iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum());
+                let commits = len / self.config.commit_bytes_max as u64 + 2;
+                let len = len + commits * (2 * BLOCK_BYTES) as u64 + commit_disk_len(need);
                 let usable = state.prepared.front().map_or(0, |f| file::usable(f.header.file_len));
                 if len > usable {
                     return Err(LogError::Full {
@@ -240,7 +240,7 @@ impl<R: Rt> Journal<R> {
                 state.roll(frames, &self.config);
                 self.files.notify_one();
                 let open = state.open.as_ref().expect("a checkpoint ends with an open batch");
-                if open.disk_len_with(payload_len) > self.config.flush_bytes_max as u64 {
+                if open.disk_len_with(payload_len) > self.config.commit_bytes_max as u64 {
                     state.seal();
                     state.begin(need, &self.config);
                 }
@@ -262,13 +262,13 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Adds a frame to the open batch. The caller has just called `reserve`.
-    pub(crate) fn put(&self, head: &FrameHead, payload: &[u8], then: Option<Then>) -> Lsn {
+    pub(crate) fn put(&self, head: &FrameHead, payload: &[u8], then: Option<AfterSync>) -> Lsn {
         let mut state = self.state.borrow_mut();
         let lsn = state.last_lsn.next();
         state.last_lsn = lsn;
         state.put_frame(head, payload, lsn);
         if let (Some(then), Some(open)) = (then, &mut state.open) {
-            open.then.push(then);
+            open.after_sync.push(then);
         }
         drop(state);
         self.work.notify_one();
@@ -280,15 +280,15 @@ impl<R: Rt> Journal<R> {
         let mut state = self.state.borrow_mut();
         state.unsynced_bytes += bytes;
         state.stats.bytes_appended += bytes as u64;
-        let number = state.gather_no;
+        let number = state.batch_no;
         if let Some(open) = &mut state.open {
             open.entry_bytes += bytes;
             open.entries += 1;
             let noted = (slot.0 == number).then_some(slot.1);
             *slot = (number, open.touch(touched, noted));
         }
-        if state.company.came() {
-            self.together.notify_waiters();
+        if state.commit_delay.on_append() {
+            self.batch_complete.notify_waiters();
         }
     }
 
@@ -298,11 +298,11 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Whether the journal could take an entry of the maximum size after `entries` more entries totalling `bytes`.
-    pub(crate) fn room_behind(&self, entries: usize, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
         let state = self.state.borrow();
         let layout = state.layout(&self.config);
         let position = state.open.as_ref().map_or(state.position, |open| open.position + open.disk_len());
-        let need = flush_disk_len((entries + 1) * FRAME_HEAD_BYTES + bytes + self.config.entry_bytes_max());
+        let need = commit_disk_len((entries + 1) * FRAME_HEAD_BYTES + bytes + self.config.entry_bytes_max());
         state.stopped.is_some()
             || (state.unsynced_bytes + bytes < self.config.unsynced_bytes_max
                 && state.disk_low.is_none()
@@ -339,6 +339,6 @@ impl<R: Rt> Journal<R> {
         wakers.into_iter().for_each(Waker::wake);
         self.work.notify_one();
         self.files.notify_one();
-        self.quiet.notify_one();
+        self.idle.notify_one();
     }
 }

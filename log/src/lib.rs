@@ -1,6 +1,6 @@
 //! Records on disk: the journal of a core, the segments of a group, recovery, retention, compaction, replay.
 
-mod carry;
+mod rewrite_uncommitted;
 mod compaction;
 pub mod config;
 mod damage;
@@ -10,7 +10,7 @@ mod epochs;
 pub mod error;
 pub mod group;
 pub mod groups;
-mod home;
+mod log_dir;
 pub mod inspect;
 pub mod journal;
 pub mod log;
@@ -19,22 +19,22 @@ pub mod producers;
 pub mod replica;
 mod replication;
 mod retention;
-mod room;
+mod backpressure;
 pub mod segment;
-mod settle;
+mod flush;
 pub mod snapshot;
 mod start;
 pub mod stats;
 mod store;
 pub mod tail;
-mod together;
+mod join_all;
 mod trash;
 
 pub use config::{GroupConfig, LogConfig};
 pub use entry::{Entry, EntryKind};
 pub use epochs::epoch_of;
 pub use error::LogError;
-pub use group::TERM as TERM_ALONE;
+pub use group::TERM as UNREPLICATED_TERM;
 pub use log::{Advance, Appended, GroupState, Log, ReadLimits, ReadOut, Recovered, TornTail};
 pub use lsn::Lsn;
 pub use producers::{Aborted, ProducerView};

@@ -5,11 +5,11 @@ use crate::{
     epochs::epoch_of,
     error::{LogError, Result},
     group::{Group, TERM},
-    home::Home,
+    log_dir::LogDir,
     journal::{
         checkpoint::{encode_config, encode_group},
         format::{FrameHead, FrameKind},
-        gather::Then,
+        batch::AfterSync,
         layout::Class,
     },
     lsn::Lsn,
@@ -106,7 +106,7 @@ pub struct Recovered {
     /// Live journal files read.
     pub files: usize,
     /// Journal commits read.
-    pub flushes: u64,
+    pub commits: u64,
     /// Entries read that are not in segments yet.
     pub entries: u64,
     /// Bytes of the journal read.
@@ -116,7 +116,7 @@ pub struct Recovered {
     /// The torn commit that was discarded, if any.
     pub torn: Option<TornTail>,
     /// Whether the last journal file was discarded for an incomplete checkpoint.
-    pub gave_up_file: bool,
+    pub discarded_file: bool,
     /// How long it took, in microseconds.
     pub took_us: u64,
 }
@@ -134,40 +134,40 @@ pub struct TornTail {
 
 /// One log directory (`core-NN`) with all its groups. Cheap to clone; confined to one core.
 pub struct Log<R: Rt> {
-    pub(crate) home: Rc<Home<R>>,
+    pub(crate) log_dir: Rc<LogDir<R>>,
 }
 
 impl<R: Rt> Clone for Log<R> {
     fn clone(&self) -> Self {
-        Self { home: self.home.clone() }
+        Self { log_dir: self.log_dir.clone() }
     }
 }
 
 impl<R: Rt> Log<R> {
     /// Opens and recovers the log directory, or initializes it if empty or absent. All recovered data is durable on return.
     pub async fn open(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Self, Recovered)> {
-        let (home, recovered) = start::open(rt, dir, config).await?;
-        Ok((Self { home }, recovered))
+        let (log_dir, recovered) = start::open(rt, dir, config).await?;
+        Ok((Self { log_dir }, recovered))
     }
 
     /// Returns the ids of all groups, in order.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
-        self.home.groups.borrow().ids()
+        self.log_dir.groups.borrow().ids()
     }
 
     /// Returns a group's offsets and size.
     #[must_use]
     pub fn state(&self, group: GroupId) -> Option<GroupState> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
         Some(GroupState {
             start_offset: g.start_offset,
             end_offset: g.end_offset,
-            high_watermark: g.lasting_offset(),
+            high_watermark: g.high_watermark(),
             stable_offset: g.stable_offset(),
             last_index: g.last_index,
-            bytes: self.home.store.bytes(group) + g.unsettled_bytes() as u64,
+            bytes: self.log_dir.store.bytes(group) + g.unflushed_bytes() as u64,
             max_timestamp: g.max_timestamp,
         })
     }
@@ -175,46 +175,46 @@ impl<R: Rt> Log<R> {
     /// The first offset that a group retains.
     #[must_use]
     pub fn start_offset(&self, group: GroupId) -> Option<Offset> {
-        self.home.groups.borrow().get(group).map(|g| g.start_offset)
+        self.log_dir.groups.borrow().get(group).map(|g| g.start_offset)
     }
 
     /// Returns the aborted transactions that overlap `from..end`.
     #[must_use]
     pub fn aborted(&self, group: GroupId, from: Offset, end: Offset) -> Vec<Aborted> {
-        self.home.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.aborted(from, end))
+        self.log_dir.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.aborted(from, end))
     }
 
     /// Returns the state of one producer in a group.
     #[must_use]
     pub fn producer(&self, group: GroupId, id: i64) -> Option<ProducerView> {
-        self.home.groups.borrow().get(group)?.producers.view(id)
+        self.log_dir.groups.borrow().get(group)?.producers.view(id)
     }
 
     /// Returns the state of all producers in a group.
     #[must_use]
     pub fn producers(&self, group: GroupId) -> Vec<(i64, ProducerView)> {
-        self.home.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.views())
+        self.log_dir.groups.borrow().get(group).map_or_else(Vec::new, |g| g.producers.views())
     }
 
     /// A group's settings.
     #[must_use]
     pub fn config(&self, group: GroupId) -> Option<GroupConfig> {
-        self.home.groups.borrow().get(group).map(|g| g.config.clone())
+        self.log_dir.groups.borrow().get(group).map(|g| g.config.clone())
     }
 
     /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's files are deleted.
     pub fn create_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
-        self.is_free(group)?;
-        let lsn = self.home.note(Class::Note, FrameKind::GroupCreate, group, &config_bytes(&config), None)?;
-        self.home.groups.borrow_mut().insert(Group::new(group, config));
+        self.ensure_id_free(group)?;
+        let lsn = self.log_dir.put_control(Class::Control, FrameKind::GroupCreate, group, &config_bytes(&config), None)?;
+        self.log_dir.groups.borrow_mut().insert(Group::new(group, config));
         Ok(lsn)
     }
 
     /// Changes a group's settings.
     pub fn alter_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {
-        self.known(group)?;
-        let lsn = self.home.note(Class::Note, FrameKind::GroupAlter, group, &config_bytes(&config), None)?;
-        let mut groups = self.home.groups.borrow_mut();
+        self.ensure_exists(group)?;
+        let lsn = self.log_dir.put_control(Class::Control, FrameKind::GroupAlter, group, &config_bytes(&config), None)?;
+        let mut groups = self.log_dir.groups.borrow_mut();
         if let Some(g) = groups.get_mut(group) {
             g.config = config;
             groups.retain_by(group, 0);
@@ -225,38 +225,38 @@ impl<R: Rt> Log<R> {
 
     /// Drops a group. Its files are deleted once the drop is synced.
     pub fn drop_group(&self, group: GroupId) -> Result<Lsn> {
-        self.known(group)?;
-        let lsn = self.home.note(Class::Relief, FrameKind::GroupDrop, group, &[], Some(Then::Dropped(group)))?;
-        self.home.groups.borrow_mut().remove(group);
-        self.home.store.dropped(group, lsn);
+        self.ensure_exists(group)?;
+        let lsn = self.log_dir.put_control(Class::Reclaim, FrameKind::GroupDrop, group, &[], Some(AfterSync::Dropped(group)))?;
+        self.log_dir.groups.borrow_mut().remove(group);
+        self.log_dir.store.dropped(group, lsn);
         Ok(lsn)
     }
 
     /// Fails if the id belongs to an existing group or one still being deleted.
-    pub(crate) fn is_free(&self, group: GroupId) -> Result<()> {
-        if self.home.groups.borrow().get(group).is_some() {
+    pub(crate) fn ensure_id_free(&self, group: GroupId) -> Result<()> {
+        if self.log_dir.groups.borrow().get(group).is_some() {
             return Err(LogError::GroupExists { group });
         }
-        if self.home.store.is_dropping(group) { Err(LogError::Dropping { group }) } else { Ok(()) }
+        if self.log_dir.store.is_dropping(group) { Err(LogError::Dropping { group }) } else { Ok(()) }
     }
 
-    fn known(&self, group: GroupId) -> Result<()> {
-        self.home.groups.borrow().get(group).map(|_| ()).ok_or(LogError::UnknownGroup { group })
+    fn ensure_exists(&self, group: GroupId) -> Result<()> {
+        self.log_dir.groups.borrow().get(group).map(|_| ()).ok_or(LogError::UnknownGroup { group })
     }
 
     /// Appends one batch that the caller has checked, with its header: a client's with [`millpond_batch::validate`], one of the
     /// server with `millpond_batch::check`. Checks the producer's sequence and writes the base offset into the batch. For a group
     /// without replicas: the entries of a replica come from Raft.
     pub fn append(&self, group: GroupId, mut batch: BytesMut, header: &Header, now_ms: i64) -> Result<Appended> {
-        let home = &self.home;
+        let log_dir = &self.log_dir;
         let base_offset = {
-            let groups = home.groups.borrow();
+            let groups = log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if g.replica.is_some() {
                 return Err(LogError::Replica { group, what: "direct append to a replica bypasses Raft".into() });
             }
-            if let Some(base_offset) = g.producers.check(header, home.arrival_ms(now_ms), g.config.producer_expiry_ms)? {
-                let mut state = home.journal.state.borrow_mut();
+            if let Some(base_offset) = g.producers.check(header, log_dir.arrival_ms(now_ms), g.config.producer_expiry_ms)? {
+                let mut state = log_dir.journal.state.borrow_mut();
                 state.stats.duplicates += 1;
                 return Ok(Appended::Duplicate { base_offset, lsn: state.last_lsn });
             }
@@ -273,21 +273,21 @@ impl<R: Rt> Log<R> {
 
     /// Appends a validated and admitted entry: a stamped batch with its header, or a Raft entry.
     pub(crate) fn put_entry(&self, group: GroupId, term: Term, payload: Bytes, header: Option<&Header>, now_ms: i64) -> Result<Lsn> {
-        let home = &self.home;
-        let class = if header.is_some() { Class::Entry } else { Class::Note };
-        home.journal.make_room(payload.len(), class, || checkpoint(home))?;
-        home.put_entry(group, term, payload, header, now_ms, None)
+        let log_dir = &self.log_dir;
+        let class = if header.is_some() { Class::Entry } else { Class::Control };
+        log_dir.journal.reserve(payload.len(), class, || checkpoint(log_dir))?;
+        log_dir.put_entry(group, term, payload, header, now_ms, None)
     }
 
     /// Fails if a batch of `len` bytes would exceed a limit; the error names the limit.
     pub fn admit(&self, len: usize) -> Result<()> {
-        let config = self.home.config();
+        let config = self.log_dir.config();
         let max = config.entry_bytes_max();
         if len > max {
             return Err(LogError::BadBatch { what: format!("{len} bytes exceed the journal's limit of {max}") });
         }
-        let used = self.home.groups.borrow().unsettled_bytes();
-        let state = self.home.journal.state.borrow();
+        let used = self.log_dir.groups.borrow().unflushed_bytes();
+        let state = self.log_dir.journal.state.borrow();
         if let Some(why) = &state.stopped {
             return Err(LogError::Stopped { why: why.clone() });
         }
@@ -295,7 +295,7 @@ impl<R: Rt> Log<R> {
             return Err(LogError::Stopped { why: "closing".into() });
         }
         if let Some(free) = state.disk_low {
-            return Err(LogError::DiskFull { dir: self.home.dir.clone(), free, reserve: config.disk_reserve_bytes });
+            return Err(LogError::DiskFull { dir: self.log_dir.dir.clone(), free, reserve: config.disk_reserve_bytes });
         }
         if used + len > config.tail_bytes_max {
             return Err(LogError::Full { what: "tail", used: used as u64, bound: config.tail_bytes_max as u64 });
@@ -309,30 +309,30 @@ impl<R: Rt> Log<R> {
 
     /// Returns when everything up to `lsn` is on stable media; fails only if the journal has stopped.
     pub async fn synced(&self, lsn: Lsn) -> Result<()> {
-        self.home.synced(lsn).await
+        self.log_dir.synced(lsn).await
     }
 
     /// Returns the last durable LSN.
     #[must_use]
     pub fn synced_lsn(&self) -> Lsn {
-        self.home.journal.state.borrow().synced_lsn
+        self.log_dir.journal.state.borrow().synced_lsn
     }
 
     /// Whether the log can accept another batch.
     #[must_use]
-    pub fn room(&self) -> bool {
-        self.home.has_room()
+    pub fn has_capacity(&self) -> bool {
+        self.log_dir.has_capacity()
     }
 
     /// Whether the log can accept another batch after `entries` more entries totalling `bytes`.
     #[must_use]
-    pub fn room_behind(&self, entries: usize, bytes: usize) -> bool {
-        self.home.has_room_behind(entries, bytes)
+    pub fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
+        self.log_dir.has_capacity_after(entries, bytes)
     }
 
     /// Waits until the log has capacity or the journal stops.
-    pub async fn wait_room(&self) {
-        self.home.wait_room().await;
+    pub async fn wait_for_capacity(&self) {
+        self.log_dir.wait_for_capacity().await;
     }
 
     /// Reads whole batches from `from` on, from memory or from segments. Empty at the high watermark.
@@ -347,8 +347,8 @@ impl<R: Rt> Log<R> {
         }
         let mut tries = SEGMENT_TRIES;
         loop {
-            let Some(segments) = self.home.store.get(group)? else { return Err(LogError::UnknownGroup { group }) };
-            let out = self.heed(group, segments.read(from, limits).await);
+            let Some(segments) = self.log_dir.store.get(group)? else { return Err(LogError::UnknownGroup { group }) };
+            let out = self.record_read_error(group, segments.read(from, limits).await);
             // The log may have been trimmed, dropped or compacted during the read.
             let before = from;
             (from, _) = self.readable(group, before)?;
@@ -361,7 +361,7 @@ impl<R: Rt> Log<R> {
                     }
                 }
                 out => {
-                    self.home.journal.state.borrow_mut().stats.reads_segments += 1;
+                    self.log_dir.journal.state.borrow_mut().stats.reads_segments += 1;
                     return out;
                 }
             }
@@ -371,27 +371,27 @@ impl<R: Rt> Log<R> {
     /// Reads like `read`, but only from memory. Returns `None` if the tail cannot serve the read.
     #[must_use]
     pub fn read_tail(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Option<ReadOut> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
-        if from < g.start_offset || from > g.lasting_offset() || from < g.compacted {
+        if from < g.start_offset || from > g.high_watermark() || from < g.compacted {
             return None;
         }
-        let end = limits.end.min(g.lasting_offset());
+        let end = limits.end.min(g.high_watermark());
         if from >= end {
             return Some(ReadOut { batches: Vec::new(), next: from });
         }
         let out = g.tail.read(from, end, limits.bytes_max)?;
-        self.home.journal.state.borrow_mut().stats.reads_tail += 1;
+        self.log_dir.journal.state.borrow_mut().stats.reads_tail += 1;
         Some(out)
     }
 
     /// Returns the start offset of a read from `from`, and the high watermark.
     fn readable(&self, group: GroupId, from: Offset) -> Result<(Offset, Offset)> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let (start, end) = (g.start_offset, g.lasting_offset());
+        let (start, end) = (g.start_offset, g.high_watermark());
         let out_of_range = LogError::OffsetOutOfRange { group, start, end, asked: from };
-        g.readable_from(from, self.home.rt.wall_ms()).map(|from| (from, end)).ok_or(out_of_range)
+        g.readable_from(from, self.log_dir.rt.wall_ms()).map(|from| (from, end)).ok_or(out_of_range)
     }
 
     /// Verifies every block of a group's segments, including trimmed ones that a flush may still need.
@@ -400,7 +400,7 @@ impl<R: Rt> Log<R> {
     ///
     /// If a block is unreadable or corrupt.
     pub async fn verify(&self, group: GroupId) -> Result<()> {
-        match self.home.store.get(group)? {
+        match self.log_dir.store.get(group)? {
             Some(segments) => segments.verify().await,
             None => Ok(()),
         }
@@ -408,40 +408,40 @@ impl<R: Rt> Log<R> {
 
     /// The first synced record whose timestamp is at least `ms`: its offset and timestamp.
     pub async fn offset_for_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {
-        self.heed(group, self.home.offset_for_time(group, ms).await)
+        self.record_read_error(group, self.log_dir.offset_for_time(group, ms).await)
     }
 
     /// Advances the log start offset to `before`, at most to the high watermark. Never moves it back.
     pub fn trim(&self, group: GroupId, before: Offset) -> Result<Lsn> {
-        if let Some(g) = self.home.groups.borrow_mut().get_mut(group) {
+        if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.former_start = None;
         }
-        self.home.trim(group, before, Class::Note)
+        self.log_dir.trim(group, before, Class::Control)
     }
 
     /// Sets the clock for retention and compaction, and selects the groups that this node applies retention to.
     ///
     /// `clock_ms` returns Unix milliseconds, or `None` to suspend age-based decisions. Retention by age or size runs only while `decides` returns true; followers are trimmed by their leader through [`Log::trim`]. Neither closure may call into the log except to read state.
     pub fn set_retention_rules(&self, clock_ms: impl Fn() -> Option<i64> + 'static, decides: impl Fn(GroupId) -> bool + 'static) {
-        self.home.set_retention_rules(Box::new(clock_ms), Box::new(decides));
+        self.log_dir.set_retention_rules(Box::new(clock_ms), Box::new(decides));
     }
 
     /// Registers a callback that runs when a high watermark advances, before sync waiters wake. It must not call into the log except to read state.
     pub fn on_advance(&self, callback: impl Fn(&[Advance]) + 'static) {
-        self.home.on_advance(Rc::new(callback));
+        self.log_dir.on_advance(Rc::new(callback));
     }
 
     /// Counters.
     #[must_use]
     pub fn stats(&self) -> LogStats {
-        let groups = self.home.groups.borrow();
-        let state = self.home.journal.state.borrow();
+        let groups = self.log_dir.groups.borrow();
+        let state = self.log_dir.journal.state.borrow();
         LogStats {
-            tail_unsettled_bytes: groups.unsettled_bytes() as u64,
+            tail_unflushed_bytes: groups.unflushed_bytes() as u64,
             tail_cached_bytes: groups.cached_bytes() as u64,
             unsynced_bytes: state.unsynced_bytes as u64,
             files_live: state.live.len() as u64,
-            files_in_trash: self.home.store.handles().trash().len() as u64,
+            files_in_trash: self.log_dir.store.cache().trash().len() as u64,
             files_prepared: (state.prepared.len() + state.spares.len()) as u64,
             groups: groups.len() as u64,
             ..state.stats.clone()
@@ -450,13 +450,13 @@ impl<R: Rt> Log<R> {
 
     /// Asserts all in-memory invariants. Expensive; for tests and simulation.
     pub fn check(&self) {
-        self.home.groups.borrow().check();
-        self.home.journal.check();
+        self.log_dir.groups.borrow().check();
+        self.log_dir.journal.check();
     }
 
     /// Writes and syncs what was appended, and stops the tasks. Appends fail from here on.
     pub async fn close(&self) {
-        self.home.close().await;
+        self.log_dir.close().await;
     }
 }
 
@@ -467,28 +467,28 @@ pub(crate) fn config_bytes(config: &GroupConfig) -> Vec<u8> {
 }
 
 /// Encodes the current state of all groups as checkpoint frames.
-pub(crate) fn checkpoint<R: Rt>(home: &Home<R>) -> Vec<(FrameHead, Vec<u8>)> {
-    let groups = home.groups.borrow();
+pub(crate) fn checkpoint<R: Rt>(log_dir: &LogDir<R>) -> Vec<(FrameHead, Vec<u8>)> {
+    let groups = log_dir.groups.borrow();
     let mut frames = Vec::with_capacity(groups.len() + 1);
     for group in groups.ids().into_iter().filter_map(|id| groups.get(id)) {
         let mut out = Vec::new();
         encode_group(group, &mut out);
-        frames.push((FrameHead::note(FrameKind::CheckpointGroup, group.id), out));
+        frames.push((FrameHead::control(FrameKind::CheckpointGroup, group.id), out));
     }
-    frames.push((FrameHead::note(FrameKind::CheckpointEnd, GroupId(0)), (groups.len() as u64).to_le_bytes().to_vec()));
+    frames.push((FrameHead::control(FrameKind::CheckpointEnd, GroupId(0)), (groups.len() as u64).to_le_bytes().to_vec()));
     frames
 }
 
 /// Future that waits for a sync. Deregisters its waker when dropped.
 pub(crate) struct Synced<'a, R: Rt> {
-    home: &'a Home<R>,
+    log_dir: &'a LogDir<R>,
     lsn: Lsn,
     ticket: Option<u64>,
 }
 
 impl<'a, R: Rt> Synced<'a, R> {
-    pub(crate) fn new(home: &'a Home<R>, lsn: Lsn) -> Self {
-        Self { home, lsn, ticket: None }
+    pub(crate) fn new(log_dir: &'a LogDir<R>, lsn: Lsn) -> Self {
+        Self { log_dir, lsn, ticket: None }
     }
 }
 
@@ -496,7 +496,7 @@ impl<R: Rt> Future for Synced<'_, R> {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut state = self.home.journal.state.borrow_mut();
+        let mut state = self.log_dir.journal.state.borrow_mut();
         if state.synced_lsn >= self.lsn {
             return Poll::Ready(Ok(()));
         }
@@ -513,7 +513,7 @@ impl<R: Rt> Future for Synced<'_, R> {
 impl<R: Rt> Drop for Synced<'_, R> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            self.home.journal.state.borrow_mut().waiters.withdraw(self.lsn, ticket);
+            self.log_dir.journal.state.borrow_mut().waiters.withdraw(self.lsn, ticket);
         }
     }
 }

@@ -32,11 +32,11 @@ const TRANSACTIONS_FOLLOW: u8 = 1 << 7;
 /// Written where no transaction is open.
 const NOT_OPEN: u64 = u64::MAX;
 /// Producers evicted at once when the limit is exceeded.
-const FORGET_AT_ONCE: usize = PRODUCERS_MAX / 64;
+const EVICT_AT_ONCE: usize = PRODUCERS_MAX / 64;
 
 /// One remembered batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct RecentBatch {
     first_sequence: i32,
     last_sequence: i32,
     base_offset: Offset,
@@ -76,7 +76,7 @@ pub(crate) struct State {
     /// Start of the contiguous range of appended sequences: the epoch's first here, or 0 after a wrap.
     begun: i32,
     /// Consecutive batches, oldest first; empty only if the epoch has just a marker.
-    window: VecDeque<Seen>,
+    window: VecDeque<RecentBatch>,
     /// As [`ProducerView::open`].
     open: Option<Offset>,
     /// As [`ProducerView::ended`].
@@ -121,11 +121,11 @@ impl Producers {
         }
         check_producer(header).map_err(|what| LogError::BadBatch { what })?;
         let (id, found) = (header.producer_id, header.base_sequence);
-        let silent_max = i64::try_from(expiry_ms).unwrap_or(i64::MAX);
-        let is_kept = |s: &State| s.open.is_some() || now_ms == UNKNOWN_MS || now_ms.saturating_sub(s.last_seen_ms) <= silent_max;
+        let idle_ms_max = i64::try_from(expiry_ms).unwrap_or(i64::MAX);
+        let is_kept = |s: &State| s.open.is_some() || now_ms == UNKNOWN_MS || now_ms.saturating_sub(s.last_seen_ms) <= idle_ms_max;
         let known = self.by_id.get(&id).filter(|s| is_kept(s));
         if header.is_transactional() && !header.is_control() && known.is_none_or(|state| state.open.is_none()) {
-            self.check_room()?;
+            self.check_capacity()?;
         }
         let Some(state) = known else { return Ok(None) };
         if header.producer_epoch < state.epoch {
@@ -158,7 +158,7 @@ impl Producers {
     }
 
     /// Fails if no further transaction may begin.
-    fn check_room(&self) -> Result<(), LogError> {
+    fn check_capacity(&self) -> Result<(), LogError> {
         let full = |what, used: usize, bound: usize| Err(LogError::Full { what, used: used as u64, bound: bound as u64 });
         match (self.open.len(), self.aborted.len()) {
             (open, _) if open >= OPEN_MAX => full("table of open transactions", open, OPEN_MAX),
@@ -177,7 +177,7 @@ impl Producers {
         if header.is_control() {
             return marker.into_iter().for_each(|marker| self.end(header, marker, base_offset, now_ms));
         }
-        let seen = Seen {
+        let seen = RecentBatch {
             first_sequence: header.base_sequence,
             last_sequence: advance(header.base_sequence, header.last_offset_delta),
             base_offset,
@@ -210,7 +210,7 @@ impl Producers {
         }
         state.window.push_back(seen);
         if self.by_id.len() > PRODUCERS_MAX {
-            self.forget_silent(header.producer_id);
+            self.evict_idle(header.producer_id);
         }
     }
 
@@ -234,7 +234,7 @@ impl Producers {
             }
         }
         if self.by_id.len() > PRODUCERS_MAX {
-            self.forget_silent(header.producer_id);
+            self.evict_idle(header.producer_id);
         }
     }
 
@@ -276,14 +276,14 @@ impl Producers {
     /// Evicts the longest-idle producers that have no open transaction.
     ///
     /// Never evicts `newest`: it may look old if the clock went backwards, and its batch is the most likely to be retried.
-    fn forget_silent(&mut self, newest: i64) {
+    fn evict_idle(&mut self, newest: i64) {
         let may_go = self.by_id.iter().filter(|(id, state)| **id != newest && state.open.is_none());
         let mut by_age: Vec<(i64, i64)> = may_go.map(|(id, state)| (state.last_seen_ms, *id)).collect();
-        if by_age.len() <= FORGET_AT_ONCE {
+        if by_age.len() <= EVICT_AT_ONCE {
             return;
         }
-        by_age.select_nth_unstable(FORGET_AT_ONCE);
-        for (_, id) in &by_age[..FORGET_AT_ONCE] {
+        by_age.select_nth_unstable(EVICT_AT_ONCE);
+        for (_, id) in &by_age[..EVICT_AT_ONCE] {
             self.by_id.remove(id);
         }
     }
@@ -358,30 +358,30 @@ impl Producers {
 
     /// Decodes and validates the output of [`Producers::encode`].
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
-        let shape = |what: String| Err(FormatError::Shape { what });
+        let invalid = |what: String| Err(FormatError::Invalid { what });
         let mut producers = Self::default();
         let count = r.u32()?;
         let (count, follow) = ((count & !ABORTED_FOLLOW) as usize, count & ABORTED_FOLLOW != 0);
         if count > PRODUCERS_MAX {
-            return shape(format!("{count} producers, at most {PRODUCERS_MAX} are kept"));
+            return invalid(format!("{count} producers, at most {PRODUCERS_MAX} are kept"));
         }
         for _ in 0..count {
             let id = r.i64()?;
             let state = State::decode(id, r)?;
             if producers.by_id.last_key_value().is_some_and(|(last, _)| *last >= id) {
-                return shape(format!("producer {id} is out of order"));
+                return invalid(format!("producer {id} is out of order"));
             }
             producers.open.extend(state.open.map(|first| (first, id)));
             producers.by_id.insert(id, state);
         }
         let aborted = if follow { r.u32()? as usize } else { 0 };
         if follow && !(1..=ABORTED_MAX + OPEN_MAX).contains(&aborted) {
-            return shape(format!("invalid count of aborted transactions: {aborted}"));
+            return invalid(format!("invalid count of aborted transactions: {aborted}"));
         }
         for _ in 0..aborted {
             let aborted = Aborted { producer_id: r.i64()?, first: Offset(r.u64()?), marker: Offset(r.u64()?) };
             if aborted.first >= aborted.marker || producers.aborted.back().is_some_and(|last| last.marker >= aborted.marker) {
-                return shape(format!("invalid aborted transaction of producer {} from {} to {}", aborted.producer_id, aborted.first, aborted.marker));
+                return invalid(format!("invalid aborted transaction of producer {} from {} to {}", aborted.producer_id, aborted.first, aborted.marker));
             }
             producers.aborted.push_back(aborted);
         }
@@ -430,25 +430,25 @@ impl State {
 
     /// Decodes and validates the state of producer `id`.
     pub(crate) fn decode(id: i64, r: &mut Reader<'_>) -> Result<Self, FormatError> {
-        let shape = |what: String| FormatError::Shape { what };
+        let invalid = |what: String| FormatError::Invalid { what };
         let (epoch, last_seen_ms, begun) = (r.u16()? as i16, r.i64()?, r.u32()? as i32);
         let n = r.u8()?;
         let (n, follow) = (usize::from(n & !TRANSACTIONS_FOLLOW), n & TRANSACTIONS_FOLLOW != 0);
         if n > WINDOW {
-            return Err(shape(format!("producer {id} with {n} batches, at most {WINDOW} are kept")));
+            return Err(invalid(format!("producer {id} with {n} batches, at most {WINDOW} are kept")));
         }
         let mut window = VecDeque::with_capacity(WINDOW);
         for _ in 0..n {
             let (first_sequence, last_sequence) = (r.u32()? as i32, r.u32()? as i32);
-            window.push_back(Seen { first_sequence, last_sequence, base_offset: Offset(r.u64()?) });
+            window.push_back(RecentBatch { first_sequence, last_sequence, base_offset: Offset(r.u64()?) });
         }
         let (open, ended) =
             if follow { (Some(r.u64()?).filter(|first| *first != NOT_OPEN).map(Offset), r.u32()? as i32) } else { (None, 0) };
         if follow && open.is_none() && ended == 0 {
-            return Err(shape(format!("producer {id} has the transaction flag but no transaction state")));
+            return Err(invalid(format!("producer {id} has the transaction flag but no transaction state")));
         }
         let state = Self { epoch, last_seen_ms, begun, window, open, ended };
-        state.check().map_err(|what| shape(format!("producer {id} {what}")))?;
+        state.check().map_err(|what| invalid(format!("producer {id} {what}")))?;
         Ok(state)
     }
 

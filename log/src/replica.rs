@@ -63,7 +63,7 @@ impl Members {
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, FormatError> {
         let (index, len) = (Index(r.u64()?), r.u32()? as usize);
         if len > MEMBERS_BYTES_MAX {
-            return Err(FormatError::Shape { what: format!("members in {len} bytes, at most {MEMBERS_BYTES_MAX} are kept") });
+            return Err(FormatError::Invalid { what: format!("members in {len} bytes, at most {MEMBERS_BYTES_MAX} are kept") });
         }
         Ok(Self { index, bytes: Bytes::copy_from_slice(r.take(len)?) })
     }
@@ -147,16 +147,16 @@ impl Terms {
         for _ in 0..n.min(TERMS_MAX) {
             let (first, term) = (Index(r.u64()?), Term(r.u64()?));
             if terms.0.back().is_some_and(|(index, last)| *index >= first || *last >= term) {
-                return Err(FormatError::Shape { what: format!("term {term} from entry {first} on is out of order") });
+                return Err(FormatError::Invalid { what: format!("term {term} from entry {first} on is out of order") });
             }
             terms.0.push_back((first, term));
         }
-        if n > TERMS_MAX { Err(FormatError::Shape { what: format!("too many term changes: {n}") }) } else { Ok(terms) }
+        if n > TERMS_MAX { Err(FormatError::Invalid { what: format!("too many term changes: {n}") }) } else { Ok(terms) }
     }
 }
 
 /// A producer's id and state before an entry; `None` if it was unknown.
-pub(crate) type Before = (i64, Option<State>);
+pub(crate) type ProducerUndo = (i64, Option<State>);
 
 /// State to restore if an uncommitted entry is truncated.
 #[derive(Clone, Debug)]
@@ -164,7 +164,7 @@ struct Undo {
     index: Index,
     end_offset: Offset,
     max_timestamp: Option<i64>,
-    producer: Option<Before>,
+    producer: Option<ProducerUndo>,
 }
 
 /// Log end and producer states after a truncation. Stored in the journal, so replay does not need the removed entries.
@@ -176,7 +176,7 @@ pub struct Truncation {
     pub end_offset: Offset,
     /// The largest timestamp of the remaining records.
     pub max_timestamp: Option<i64>,
-    pub(crate) producers: Vec<Before>,
+    pub(crate) producers: Vec<ProducerUndo>,
 }
 
 impl Truncation {
@@ -201,7 +201,7 @@ impl Truncation {
             let state = match r.u8()? {
                 0 => None,
                 1 => Some(State::decode(id, r)?),
-                other => return Err(FormatError::Shape { what: format!("producer {id} has invalid presence flag {other}") }),
+                other => return Err(FormatError::Invalid { what: format!("producer {id} has invalid presence flag {other}") }),
             };
             producers.push((id, state));
         }
@@ -237,7 +237,7 @@ impl Replica {
     }
 
     /// Creates the state for a previously unreplicated group. Its entries up to `last`, ending at offset `end`, are all committed in `term`.
-    pub(crate) fn after_alone(members: Bytes, term: Term, last: Index, end: Offset) -> Self {
+    pub(crate) fn from_unreplicated(members: Bytes, term: Term, last: Index, end: Offset) -> Self {
         let mut this = Self::new(members);
         if last > Index(0) {
             this.terms.push(Index(1), term);
@@ -248,12 +248,12 @@ impl Replica {
     }
 
     /// Creates the state for a snapshot. The caller commits its entries.
-    pub(crate) fn of_snapshot(hard: HardState, members: Members, terms: Terms, installs: u32) -> Self {
+    pub(crate) fn from_snapshot(hard: HardState, members: Members, terms: Terms, installs: u32) -> Self {
         Self { hard, members, terms, installs, ..Self::default() }
     }
 
     /// Saves an undo record for the entry at `index`; `header` is set for a batch.
-    pub(crate) fn remember(
+    pub(crate) fn push_undo(
         &mut self,
         index: Index,
         end_offset: Offset,
@@ -269,7 +269,7 @@ impl Replica {
     pub(crate) fn truncation(&self, index: Index) -> Option<Truncation> {
         let from = self.undo.partition_point(|undo| undo.index <= index);
         let first = self.undo.get(from).filter(|first| first.index == index.next())?;
-        let mut producers: Vec<Before> = Vec::new();
+        let mut producers: Vec<ProducerUndo> = Vec::new();
         // Use the oldest saved state of each producer.
         for before in self.undo.range(from..).filter_map(|undo| undo.producer.as_ref()) {
             if producers.iter().all(|(id, _)| *id != before.0) {
@@ -308,7 +308,7 @@ impl Replica {
         if r.left() > 0 {
             this.installs = r.u32()?;
             if this.installs == 0 || r.left() > 0 {
-                return Err(FormatError::Shape {
+                return Err(FormatError::Invalid {
                     what: format!("invalid replica state: {} snapshots installed, {} trailing bytes", this.installs, r.left()),
                 });
             }

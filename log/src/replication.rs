@@ -9,7 +9,7 @@ use crate::{
     group::Group,
     journal::{
         format::{FrameHead, FrameKind},
-        gather::Then,
+        batch::AfterSync,
         layout::Class,
     },
     log::{Advance, Log, SEGMENT_TRIES, config_bytes},
@@ -39,14 +39,14 @@ pub struct ReplicaState {
 impl<R: Rt> Log<R> {
     /// Creates a replica, like [`Log::create_group`]. `members` is the initial membership, at most [`MEMBERS_BYTES_MAX`] bytes.
     pub fn create_replica(&self, group: GroupId, config: GroupConfig, members: Bytes) -> Result<Lsn> {
-        self.is_free(group)?;
+        self.ensure_id_free(group)?;
         let replica = Replica::new(check_members(group, members)?);
         let mut payload = config_bytes(&config);
         replica.members.encode(&mut payload);
-        let head = FrameHead { variant: 1, ..FrameHead::note(FrameKind::GroupCreate, group) };
-        let lsn = self.home.note_with(Class::Note, head, &payload, None)?;
+        let head = FrameHead { variant: 1, ..FrameHead::control(FrameKind::GroupCreate, group) };
+        let lsn = self.log_dir.put_control_with(Class::Control, head, &payload, None)?;
         let group = Group { replica: Some(Box::new(replica)), ..Group::new(group, config) };
-        self.home.groups.borrow_mut().insert(group);
+        self.log_dir.groups.borrow_mut().insert(group);
         Ok(lsn)
     }
 
@@ -56,7 +56,7 @@ impl<R: Rt> Log<R> {
     pub fn replicate(&self, group: GroupId, members: Bytes) -> Result<Lsn> {
         let members = check_members(group, members)?;
         {
-            let groups = self.home.groups.borrow();
+            let groups = self.log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if g.replica.is_some() {
                 return Err(LogError::Replica { group, what: "already a replica".into() });
@@ -64,8 +64,8 @@ impl<R: Rt> Log<R> {
         }
         let mut payload = Vec::with_capacity(64);
         Members { index: Index(0), bytes: members.clone() }.encode(&mut payload);
-        let lsn = self.home.note(Class::Note, FrameKind::Replicate, group, &payload, None)?;
-        if let Some(g) = self.home.groups.borrow_mut().get_mut(group) {
+        let lsn = self.log_dir.put_control(Class::Control, FrameKind::Replicate, group, &payload, None)?;
+        if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.replicate(members).expect("checked above, with no await in between");
         }
         Ok(lsn)
@@ -74,13 +74,13 @@ impl<R: Rt> Log<R> {
     /// Whether the group is a replica. False if it is unreplicated or unknown.
     #[must_use]
     pub fn is_replica(&self, group: GroupId) -> bool {
-        self.home.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
+        self.log_dir.groups.borrow().get(group).is_some_and(|g| g.replica.is_some())
     }
 
     /// Returns a replica's Raft state; `None` if the group is unknown or unreplicated.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<ReplicaState> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
         let replica = g.replica.as_ref()?;
         Some(ReplicaState {
@@ -95,19 +95,19 @@ impl<R: Rt> Log<R> {
     /// Returns a group's last index and end offset; `None` if the group is unknown.
     #[must_use]
     pub fn end_of(&self, group: GroupId) -> Option<(Index, Offset)> {
-        self.home.groups.borrow().get(group).map(|g| (g.last_index, g.end_offset))
+        self.log_dir.groups.borrow().get(group).map(|g| (g.last_index, g.end_offset))
     }
 
     /// Returns the commit index; `None` if the group has no local replica.
     #[must_use]
     pub fn committed_of(&self, group: GroupId) -> Option<Index> {
-        self.home.groups.borrow().get(group).and_then(|g| g.replica.as_ref()).map(|replica| replica.committed)
+        self.log_dir.groups.borrow().get(group).and_then(|g| g.replica.as_ref()).map(|replica| replica.committed)
     }
 
     /// Returns the term of an entry: 0 for index 0, `None` past the end or if no longer known.
     #[must_use]
     pub fn term_of(&self, group: GroupId, index: Index) -> Option<Term> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
         match index {
             Index(0) => Some(Term(0)),
@@ -119,11 +119,11 @@ impl<R: Rt> Log<R> {
     /// Entries from `from` up to `upto` (included), at least one and about `bytes_max` bytes of them, if they are in memory.
     #[must_use]
     pub fn entries_in_memory(&self, group: GroupId, from: Index, upto: Index, bytes_max: usize) -> Option<Vec<Entry>> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
         g.tail.entry(from)?;
         let before = Index(from.0.checked_sub(1)?);
-        Some(g.tail.gather(before, upto, bytes_max).map(|e| e.entry.clone()).collect())
+        Some(g.tail.range(before, upto, bytes_max).map(|e| e.entry.clone()).collect())
     }
 
     /// Entries from `from` on, at least one and about `bytes_max` bytes of them, from memory or from a segment. `None` if they are not here any more:
@@ -134,8 +134,8 @@ impl<R: Rt> Log<R> {
             if let Some(entries) = self.entries_in_memory(group, from, Index(u64::MAX), bytes_max) {
                 return Ok(Some(entries));
             }
-            let Some(segments) = self.home.store.get(group)? else { return Ok(None) };
-            match self.heed(group, segments.read_entries(from, bytes_max).await) {
+            let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
+            match self.record_read_error(group, segments.read_entries(from, bytes_max).await) {
                 // The segment was trimmed or compacted concurrently.
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 out => return out,
@@ -146,16 +146,16 @@ impl<R: Rt> Log<R> {
     /// Returns the first index in memory, or the next index if the tail is empty. `None` if the group is unknown.
     #[must_use]
     pub fn first_in_memory(&self, group: GroupId) -> Option<Index> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group)?;
         Some(g.tail.first_index().unwrap_or(g.last_index.next()))
     }
 
     /// Returns the offset of an idempotent batch that is already in the log, committed or not. A leader checks this before proposing. Rejects invalid sequences like [`Log::append`].
-    pub fn produced(&self, group: GroupId, batch: &Header, now_ms: i64) -> Result<Option<Offset>> {
-        let groups = self.home.groups.borrow();
+    pub fn find_duplicate(&self, group: GroupId, batch: &Header, now_ms: i64) -> Result<Option<Offset>> {
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        g.producers.check(batch, self.home.arrival_ms(now_ms), g.config.producer_expiry_ms)
+        g.producers.check(batch, self.log_dir.arrival_ms(now_ms), g.config.producer_expiry_ms)
     }
 
     /// Appends an entry at its index, first truncating any entries from that index on. These must be uncommitted.
@@ -176,7 +176,7 @@ impl<R: Rt> Log<R> {
 
     /// Checks that an entry is valid at its index. Returns the header if it is a batch.
     fn check_entry(&self, group: GroupId, entry: &Entry) -> Result<Option<Header>> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let refuse = |what: String| LogError::Replica { group, what: format!("entry {} in term {}: {what}", entry.index, entry.term) };
         let Some(replica) = &g.replica else { return Err(refuse("the group is unreplicated".into())) };
@@ -191,7 +191,7 @@ impl<R: Rt> Log<R> {
             return Ok(None);
         }
         let header = Header::parse(&entry.payload).map_err(|e| LogError::BadBatch { what: e.to_string() })?;
-        let end = if before == g.last_index { Some(g.end_offset) } else { replica.truncation(before).map(|gone| gone.end_offset) };
+        let end = if before == g.last_index { Some(g.end_offset) } else { replica.truncation(before).map(|truncation| truncation.end_offset) };
         if header.batch_len != entry.payload.len()
             || end.map(|end| end.0) != Some(header.base_offset)
             || entry.base_offset.0 != header.base_offset
@@ -204,20 +204,20 @@ impl<R: Rt> Log<R> {
 
     /// Removes all entries after `index`.
     fn truncate(&self, group: GroupId, index: Index) -> Result<()> {
-        let home = &self.home;
-        let (gone, file) = {
-            let groups = home.groups.borrow();
+        let log_dir = &self.log_dir;
+        let (truncation, file) = {
+            let groups = log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             if index >= g.last_index {
                 return Ok(());
             }
-            let gone = g.replica.as_ref().and_then(|replica| replica.truncation(index)).zip(g.tail.needed_file());
-            gone.ok_or_else(|| LogError::Replica { group, what: format!("entries after {index} cannot be truncated") })?
+            let truncation = g.replica.as_ref().and_then(|replica| replica.truncation(index)).zip(g.tail.needed_file());
+            truncation.ok_or_else(|| LogError::Replica { group, what: format!("entries after {index} cannot be truncated") })?
         };
         let mut payload = Vec::with_capacity(64);
-        gone.encode(&mut payload);
-        home.note(Class::Note, FrameKind::Truncate, group, &payload, Some(Then::Truncated(file)))?;
-        home.groups.borrow_mut().truncate(group, &gone, file);
+        truncation.encode(&mut payload);
+        log_dir.put_control(Class::Control, FrameKind::Truncate, group, &payload, Some(AfterSync::Truncated(file)))?;
+        log_dir.groups.borrow_mut().truncate(group, &truncation, file);
         Ok(())
     }
 
@@ -227,14 +227,14 @@ impl<R: Rt> Log<R> {
     /// [`LogError::Replica`] if it changes a vote, lowers the term or commit index, or commits past the log end.
     pub fn set_hard_state(&self, group: GroupId, hard: HardState) -> Result<Lsn> {
         {
-            let groups = self.home.groups.borrow();
+            let groups = self.log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
             g.check_hard(&hard).map_err(|what| LogError::Replica { group, what })?;
         }
         let mut payload = Vec::with_capacity(24);
         hard.encode(&mut payload);
-        let lsn = self.home.note(Class::Note, FrameKind::Hard, group, &payload, None)?;
-        if let Some(g) = self.home.groups.borrow_mut().get_mut(group) {
+        let lsn = self.log_dir.put_control(Class::Control, FrameKind::Hard, group, &payload, None)?;
+        if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.apply_hard(hard);
         }
         Ok(lsn)
@@ -248,8 +248,8 @@ impl<R: Rt> Log<R> {
         let members = Members { bytes: check_members(group, members.bytes)?, ..members };
         let mut payload = Vec::with_capacity(64);
         members.encode(&mut payload);
-        let lsn = self.home.note(Class::Note, FrameKind::Members, group, &payload, None)?;
-        if let Some(replica) = self.home.groups.borrow_mut().get_mut(group).and_then(|g| g.replica.as_mut()) {
+        let lsn = self.log_dir.put_control(Class::Control, FrameKind::Members, group, &payload, None)?;
+        if let Some(replica) = self.log_dir.groups.borrow_mut().get_mut(group).and_then(|g| g.replica.as_mut()) {
             replica.members = members;
         }
         Ok(lsn)
@@ -257,10 +257,10 @@ impl<R: Rt> Log<R> {
 
     /// Commits entries up to `index`, making the synced ones readable. Only `set_hard_state` persists the commit index.
     pub fn commit(&self, group: GroupId, index: Index) {
-        let moved = self.home.groups.borrow_mut().commit(group, index, self.home.config().settle_bytes);
+        let moved = self.log_dir.groups.borrow_mut().commit(group, index, self.log_dir.config().flush_threshold_bytes);
         if let Some(high_watermark) = moved {
-            self.home.advanced(&[Advance { group, high_watermark }]);
-            self.home.after_flush(false);
+            self.log_dir.advanced(&[Advance { group, high_watermark }]);
+            self.log_dir.after_commit(false);
         }
     }
 }

@@ -5,26 +5,26 @@ use crate::{
     config::LogConfig,
     error::{LogError, Result},
     groups::Groups,
-    home::Home,
+    log_dir::LogDir,
     journal::{
         Journal, Live, State,
-        company::Company,
+        commit_delay::CommitDelay,
         file::{make_spare, mark, spare_path},
-        format::{FIRST_FLUSH, FRAME_HEAD_BYTES, FileHeader, NOT_IN_USE, flush_disk_len},
+        format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader, NOT_IN_USE, commit_disk_len},
         prepare,
-        recovery::{Found, defuse, recover},
+        recovery::{RecoveredJournal, invalidate_torn, recover},
         sector::Stamps,
         waiters::Waiters,
         writer,
     },
     log::{Recovered, checkpoint},
     lsn::Lsn,
-    retention, settle,
+    retention, flush,
     stats::LogStats,
     store::Store,
     trash::{self, Trash},
 };
-use millpond_runtime::{File, Open, Rt, Share, limits::BLOCK_BYTES};
+use millpond_runtime::{File, Open, Rt, SchedulingClass, limits::BLOCK_BYTES};
 use std::{
     cell::RefCell,
     collections::{BTreeSet, VecDeque},
@@ -34,7 +34,7 @@ use std::{
 use tokio::sync::Notify;
 
 /// See [`crate::Log::open`].
-pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Rc<Home<R>>, Recovered)> {
+pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Rc<LogDir<R>>, Recovered)> {
     config.check()?;
     let began = rt.mono();
     let (journal_dir, groups_dir) = (dir.join("journal"), dir.join("groups"));
@@ -54,23 +54,23 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
     }
     found.spares = usable_spares(&rt, &journal_dir, &found.spares, &config).await?;
     assert!(found.live.iter().all(|(_, checkpointed)| *checkpointed), "recovery leaves no file without a checkpoint");
-    defuse(&found).await?;
+    invalidate_torn(&found).await?;
     let last = found.live.last().map(|(file, _)| file.clone());
     let mut recovered = Recovered {
         fresh,
         files: found.live.len(),
-        flushes: found.flushes,
+        commits: found.commits,
         bytes: found.bytes,
         end: last.as_ref().map(|last| (last.path.clone(), found.position)),
         torn: found.torn.take(),
-        gave_up_file: found.gave_up_file,
+        discarded_file: found.discarded_file,
         ..Recovered::default()
     };
     let replay = std::mem::take(&mut found.replay);
     let groups =
         replay.finish().map_err(|error| LogError::Corrupt { file: journal_dir.clone(), position: 0, len: 0, what: error.to_string() })?;
     recovered.groups = groups.len();
-    recovered.entries = groups.values().map(|g| g.tail.unsettled() as u64).sum();
+    recovered.entries = groups.values().map(|g| g.tail.unflushed() as u64).sum();
     if let Some(last) = &last {
         // The last commit may be intact but unsynced. Make it durable before serving it or deleting files based on it.
         last.file.sync().await?;
@@ -83,17 +83,17 @@ pub(crate) async fn open<R: Rt>(rt: R, dir: PathBuf, config: LogConfig) -> Resul
         state: RefCell::new(state(found, Stamps::new(rt.rand()))),
         work: Notify::new(),
         files: Notify::new(),
-        quiet: Notify::new(),
-        together: Notify::new(),
+        idle: Notify::new(),
+        batch_complete: Notify::new(),
     };
     let groups = Groups::new(groups, journal.config.node_id, rt.wall_ms());
-    let home = Rc::new(Home::new(rt, dir, journal, groups, Rc::new(store)));
-    begin_writing(&home, fresh).await?;
-    home.groups.borrow().check();
-    home.journal.check();
-    recovered.took_us = (home.rt.mono() - began) / 1000;
-    spawn(&home);
-    Ok((home, recovered))
+    let log_dir = Rc::new(LogDir::new(rt, dir, journal, groups, Rc::new(store)));
+    begin_writing(&log_dir, fresh).await?;
+    log_dir.groups.borrow().check();
+    log_dir.journal.check();
+    recovered.took_us = (log_dir.rt.mono() - began) / 1000;
+    spawn(&log_dir);
+    Ok((log_dir, recovered))
 }
 
 /// Fails if group data exists with an empty journal, which means that the journal was removed.
@@ -123,8 +123,8 @@ async fn usable_spares<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, config
         file.close().await?;
         let is_second_name = rt.links(&path).await? > 1;
         if is_readable && !is_second_name && file_len >= BLOCK_BYTES as u64 {
-            let (cluster_id, node_id, home) = (config.cluster_id, config.node_id, config.home);
-            mark(rt, dir, seq, FileHeader { cluster_id, node_id, home, file_seq: NOT_IN_USE, nonce: rt.rand(), file_len }).await?;
+            let (cluster_id, node_id, log_dir) = (config.cluster_id, config.node_id, config.log_dir);
+            mark(rt, dir, seq, FileHeader { cluster_id, node_id, log_dir, file_seq: NOT_IN_USE, nonce: rt.rand(), file_len }).await?;
         }
         if is_readable && !is_second_name && file_len == config.journal_file_bytes {
             usable.insert(seq);
@@ -136,7 +136,7 @@ async fn usable_spares<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, config
     Ok(usable)
 }
 
-fn state<R: Rt>(found: Found<R>, stamps: Stamps) -> State<R> {
+fn state<R: Rt>(found: RecoveredJournal<R>, stamps: Stamps) -> State<R> {
     let live: VecDeque<Live<R>> = found.live.into_iter().map(|(file, checkpointed)| Live { file, checkpointed }).collect();
     let header = live.back().map(|live| live.file.header);
     let last_seq = found.prepared.last().map(|f| f.header.file_seq).or(header.map(|h| h.file_seq)).unwrap_or(0);
@@ -145,22 +145,22 @@ fn state<R: Rt>(found: Found<R>, stamps: Stamps) -> State<R> {
         sealed: VecDeque::new(),
         file_seq: header.map_or(0, |h| h.file_seq),
         position: found.position,
-        file_len: header.map_or(FIRST_FLUSH, |h| h.file_len),
+        file_len: header.map_or(FIRST_COMMIT, |h| h.file_len),
         live,
         prepared: found.prepared.into(),
         spares: found.spares,
         next_file_seq: last_seq + 1,
-        flush_seq: found.chain.next_seq,
+        commit_seq: found.chain.next_seq,
         prev_crc: found.chain.prev_crc.unwrap_or(0),
         stamps,
         last_lsn: Lsn(0),
         synced_lsn: Lsn(0),
-        gather_no: 0,
+        batch_no: 0,
         unsynced_bytes: 0,
         checkpoint_bytes: 0,
         capacity_hint: 0,
         waiters: Waiters::default(),
-        company: Company::default(),
+        commit_delay: CommitDelay::default(),
         mark_wanted: true,
         marked: false,
         closing: false,
@@ -171,36 +171,36 @@ fn state<R: Rt>(found: Found<R>, stamps: Stamps) -> State<R> {
 }
 
 /// Starts the first file of a new journal, or writes a sync marker in an existing one. Runs before the tasks start.
-async fn begin_writing<R: Rt>(home: &Rc<Home<R>>, fresh: bool) -> Result<()> {
+async fn begin_writing<R: Rt>(log_dir: &Rc<LogDir<R>>, fresh: bool) -> Result<()> {
     if fresh {
-        if home.journal.state.borrow().prepared.is_empty() {
-            let spare = home.journal.state.borrow().spares.first().copied();
+        if log_dir.journal.state.borrow().prepared.is_empty() {
+            let spare = log_dir.journal.state.borrow().spares.first().copied();
             let spare = match spare {
                 Some(spare) => spare,
                 None => {
-                    make_spare(&home.rt, &home.journal.dir, 1, home.config().journal_file_bytes, async |_| ()).await?;
+                    make_spare(&log_dir.rt, &log_dir.journal.dir, 1, log_dir.config().journal_file_bytes, async |_| ()).await?;
                     1
                 }
             };
-            prepare::prepare_next(home, spare).await?;
+            prepare::prepare_next(log_dir, spare).await?;
         }
-        let frames = checkpoint(home);
-        home.journal.begin_first(frames);
+        let frames = checkpoint(log_dir);
+        log_dir.journal.begin_first(frames);
     }
-    let checkpoint_bytes = flush_disk_len(checkpoint(home).iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum());
-    home.journal.state.borrow_mut().checkpoint_bytes = checkpoint_bytes;
-    writer::write_pending(home).await;
+    let checkpoint_bytes = commit_disk_len(checkpoint(log_dir).iter().map(|(_, payload)| FRAME_HEAD_BYTES + payload.len()).sum());
+    log_dir.journal.state.borrow_mut().checkpoint_bytes = checkpoint_bytes;
+    writer::write_pending(log_dir).await;
     Ok(())
 }
 
-fn spawn<R: Rt>(home: &Rc<Home<R>>) {
-    home.start("journal writer", Share::First, writer::run(home.clone()));
-    home.start("journal marker", Share::Serve, writer::run_marker(home.clone()));
-    home.start("journal files", Share::Background, prepare::run(home.clone()));
-    home.start("flusher", Share::Background, settle::run(home.clone()));
-    home.start("trash", Share::Background, trash::run(home.clone()));
-    home.start("retention", Share::Background, retention::run(home.clone()));
-    home.start("log compaction", Share::Background, compaction::run(home.clone()));
-    home.journal.files.notify_one();
-    home.settle.notify_one();
+fn spawn<R: Rt>(log_dir: &Rc<LogDir<R>>) {
+    log_dir.start("journal writer", SchedulingClass::First, writer::run(log_dir.clone()));
+    log_dir.start("journal marker", SchedulingClass::Serve, writer::run_marker(log_dir.clone()));
+    log_dir.start("journal files", SchedulingClass::Background, prepare::run(log_dir.clone()));
+    log_dir.start("flusher", SchedulingClass::Background, flush::run(log_dir.clone()));
+    log_dir.start("trash", SchedulingClass::Background, trash::run(log_dir.clone()));
+    log_dir.start("retention", SchedulingClass::Background, retention::run(log_dir.clone()));
+    log_dir.start("log compaction", SchedulingClass::Background, compaction::run(log_dir.clone()));
+    log_dir.journal.files.notify_one();
+    log_dir.wake_flusher.notify_one();
 }

@@ -18,11 +18,11 @@ pub struct LogStats {
     /// Bytes of entries appended.
     pub bytes_appended: u64,
     /// Bytes of entries moved into segments.
-    pub bytes_settled: u64,
+    pub bytes_flushed: u64,
     /// Flush runs recorded in the journal.
-    pub settles: u64,
+    pub flushes: u64,
     /// Rewrites of uncommitted entries to unpin the oldest journal file.
-    pub carried: u64,
+    pub uncommitted_rewrites: u64,
     /// Snapshots installed.
     pub installs: u64,
     /// Segments that were sealed for their age, however small, to be compacted.
@@ -30,13 +30,13 @@ pub struct LogStats {
     /// Compaction runs that rewrote something.
     pub compactions: u64,
     /// Compaction runs that discarded work because an input was trimmed or dropped.
-    pub compactions_overtaken: u64,
+    pub compactions_interrupted: u64,
     /// Histogram of commit latency (write and sync); bounds in [`SYNC_BUCKETS_US`].
     pub sync_latency: [u64; SYNC_BUCKETS_US.len() + 1],
     /// Sum of the latencies, in microseconds.
     pub sync_latency_sum_us: u64,
     /// Memory of unflushed entries.
-    pub tail_unsettled_bytes: u64,
+    pub tail_unflushed_bytes: u64,
     /// Memory of cached, flushed entries.
     pub tail_cached_bytes: u64,
     /// Appended, not synced yet.

@@ -4,11 +4,11 @@
 
 use crate::{
     config::LogConfig,
-    damage::{self, Damages},
+    damage::{self, DamageTracker},
     error::Result,
     group::Group,
     lsn::Lsn,
-    segment::{GroupSegments, Handles, SegmentName, group::Mark, lane::Lane},
+    segment::{GroupSegments, SegmentCache, SegmentName, group::Mark, read_limiter::ReadLimiter},
     trash::Trash,
 };
 use millpond_runtime::{GroupId, Offset, Rt};
@@ -21,10 +21,10 @@ use std::{
 use tokio::sync::Notify;
 
 /// The block cache size is the tail's memory limit divided by this.
-const BLOCK_CACHE_SHARE: usize = 16;
+const BLOCK_CACHE_DIVISOR: usize = 16;
 
 /// Files to delete once a journal frame is synced.
-pub(crate) enum Chore<R: Rt> {
+pub(crate) enum PendingDeletion<R: Rt> {
     /// Segments before the offset.
     Trim(GroupId, Offset),
     /// All segments of a group.
@@ -34,22 +34,22 @@ pub(crate) enum Chore<R: Rt> {
 /// Segments, claims and pending deletions of all groups.
 pub(crate) struct Store<R: Rt> {
     dir: PathBuf,
-    handles: Rc<Handles<R>>,
+    cache: Rc<SegmentCache<R>>,
     groups: RefCell<BTreeMap<GroupId, Rc<GroupSegments<R>>>>,
-    claimed: RefCell<BTreeSet<(GroupId, Right)>>,
+    claimed: RefCell<BTreeSet<(GroupId, ClaimKind)>>,
     /// Signalled when a claim is released.
     released: Notify,
-    chores: RefCell<VecDeque<(Lsn, Chore<R>)>>,
+    deletions: RefCell<VecDeque<(Lsn, PendingDeletion<R>)>>,
     /// Groups whose files are being deleted, or are about to be.
     dropping: RefCell<BTreeSet<GroupId>>,
     /// See [`crate::damage`].
-    pub(crate) damage: Damages,
+    pub(crate) damage: DamageTracker,
 }
 
 impl<R: Rt> Store<R> {
     /// Returns the limiter for segment reads.
-    pub(crate) fn lane(&self) -> &Lane<R> {
-        self.handles.lane()
+    pub(crate) fn read_limiter(&self) -> &ReadLimiter<R> {
+        self.cache.read_limiter()
     }
 
     /// Opens the segments of all groups and removes unused group directories. The state in `groups` must be durable, since files are deleted based on it.
@@ -60,23 +60,23 @@ impl<R: Rt> Store<R> {
         config: &LogConfig,
         groups: impl Iterator<Item = &'a Group>,
     ) -> Result<Self> {
-        let handles = Rc::new(Handles::new(rt.clone(), trash, config.open_segments_max, config.tail_bytes_max / BLOCK_CACHE_SHARE));
-        let damage = Damages::default();
+        let cache = Rc::new(SegmentCache::new(rt.clone(), trash, config.open_segments_max, config.tail_bytes_max / BLOCK_CACHE_DIVISOR));
+        let damage = DamageTracker::default();
         let (mut open, mut dirs) = (BTreeMap::new(), BTreeSet::new());
         for group in groups {
-            let settled = &group.settled;
-            let mark = settled.segment.map(|s| Mark {
+            let flushed = &group.flushed;
+            let mark = flushed.segment.map(|s| Mark {
                 name: SegmentName { base_offset: s.base_offset, generation: s.generation },
                 position: s.position,
-                next_offset: settled.next_offset,
+                next_offset: flushed.next_offset,
             });
             let at = group_dir(dir, group.id, installs(group));
             dirs.insert(name_of(group.id, installs(group)));
-            let segments = match GroupSegments::open(handles.clone(), at.clone(), group.id, mark, settled.index, group.start_offset).await {
+            let segments = match GroupSegments::open(cache.clone(), at.clone(), group.id, mark, flushed.index, group.start_offset).await {
                 // A replica can be rebuilt from the others.
-                Err(error) if group.replica.is_some() && damage::is_lasting(&error) => {
-                    damage.find(group.id, &error);
-                    GroupSegments::new(handles.clone(), at, group.id)
+                Err(error) if group.replica.is_some() && damage::is_permanent(&error) => {
+                    damage.mark_damaged(group.id, &error);
+                    GroupSegments::new(cache.clone(), at, group.id)
                 }
                 segments => segments?,
             };
@@ -86,17 +86,17 @@ impl<R: Rt> Store<R> {
         for name in rt.list(dir).await? {
             match group_of(&name) {
                 Some(_) if dirs.contains(&name) => {}
-                Some(id) => GroupSegments::new(handles.clone(), dir.join(&name), id).remove_all().await?,
+                Some(id) => GroupSegments::new(cache.clone(), dir.join(&name), id).remove_all().await?,
                 None => tracing::warn!(dir = %dir.join(&name).display(), "ignoring unknown entry in the groups directory"),
             }
         }
         Ok(Self {
             dir: dir.to_path_buf(),
-            handles,
+            cache,
             groups: RefCell::new(open),
             claimed: RefCell::default(),
             released: Notify::new(),
-            chores: RefCell::default(),
+            deletions: RefCell::default(),
             dropping: RefCell::default(),
             damage,
         })
@@ -104,13 +104,13 @@ impl<R: Rt> Store<R> {
 
     /// Returns a group's segments, if any. Fails if they are damaged.
     pub(crate) fn get(&self, group: GroupId) -> Result<Option<Rc<GroupSegments<R>>>> {
-        self.damage.refuse(group)?;
+        self.damage.ensure_intact(group)?;
         Ok(self.groups.borrow().get(&group).cloned())
     }
 
     /// A group's segments, to which some may be added. `installs` as [`crate::replica::Replica::installs`].
     pub(crate) fn get_or_new(&self, group: GroupId, installs: u32) -> Rc<GroupSegments<R>> {
-        let new = || Rc::new(GroupSegments::new(self.handles.clone(), group_dir(&self.dir, group, installs), group));
+        let new = || Rc::new(GroupSegments::new(self.cache.clone(), group_dir(&self.dir, group, installs), group));
         self.groups.borrow_mut().entry(group).or_insert_with(new).clone()
     }
 
@@ -122,10 +122,10 @@ impl<R: Rt> Store<R> {
     /// The group's segments are to be deleted once `lsn` is synced.
     pub(crate) fn dropped(&self, group: GroupId, lsn: Lsn) {
         if let Some(segments) = self.groups.borrow_mut().remove(&group) {
-            segments.doom();
-            self.chores.borrow_mut().push_back((lsn, Chore::Drop(segments)));
+            segments.mark_deleted();
+            self.deletions.borrow_mut().push_back((lsn, PendingDeletion::Drop(segments)));
         }
-        if self.has_chores(group) {
+        if self.has_deletions(group) {
             self.dropping.borrow_mut().insert(group);
         }
         self.damage.forget(group);
@@ -138,20 +138,20 @@ impl<R: Rt> Store<R> {
 
     /// Records that one pending deletion of a group has finished.
     pub(crate) fn done(&self, group: GroupId) {
-        if !self.has_chores(group) {
+        if !self.has_deletions(group) {
             self.dropping.borrow_mut().remove(&group);
         }
     }
 
-    fn has_chores(&self, group: GroupId) -> bool {
-        self.chores.borrow().iter().any(|(_, chore)| chore.group() == group)
+    fn has_deletions(&self, group: GroupId) -> bool {
+        self.deletions.borrow().iter().any(|(_, deletion)| deletion.group() == group)
     }
 
     /// Replaces a group's segments. The old ones are deleted once `lsn` is synced.
     pub(crate) fn replaced(&self, group: GroupId, new: Rc<GroupSegments<R>>, lsn: Lsn) {
         if let Some(before) = self.groups.borrow_mut().insert(group, new) {
-            before.doom();
-            self.chores.borrow_mut().push_back((lsn, Chore::Drop(before)));
+            before.mark_deleted();
+            self.deletions.borrow_mut().push_back((lsn, PendingDeletion::Drop(before)));
         }
     }
 
@@ -161,38 +161,38 @@ impl<R: Rt> Store<R> {
     }
 
     /// Returns the shared segment cache.
-    pub(crate) fn handles(&self) -> &Rc<Handles<R>> {
-        &self.handles
+    pub(crate) fn cache(&self) -> &Rc<SegmentCache<R>> {
+        &self.cache
     }
 
     /// Segments before `start` are to be deleted once `lsn` is synced.
     pub(crate) fn trimmed(&self, group: GroupId, start: Offset, lsn: Lsn) {
-        self.chores.borrow_mut().push_back((lsn, Chore::Trim(group, start)));
+        self.deletions.borrow_mut().push_back((lsn, PendingDeletion::Trim(group, start)));
     }
 
     /// Takes the next deletion whose frame is synced and whose group is unclaimed.
-    pub(crate) fn take_chore(self: &Rc<Self>, synced: Lsn) -> Option<(Chore<R>, Claim<R>)> {
-        let mut chores = self.chores.borrow_mut();
+    pub(crate) fn take_deletion(self: &Rc<Self>, synced: Lsn) -> Option<(PendingDeletion<R>, Claim<R>)> {
+        let mut deletions = self.deletions.borrow_mut();
         let claimed = self.claimed.borrow();
-        let free = |chore: &Chore<R>| {
+        let free = |deletion: &PendingDeletion<R>| {
             // Trims may run during a compaction. A drop waits for the cancelled compaction to end, so that it sees all files.
-            let compacting = matches!(chore, Chore::Drop(_)) && claimed.contains(&(chore.group(), Right::Compact));
-            !compacting && !claimed.contains(&(chore.group(), Right::Change))
+            let compacting = matches!(deletion, PendingDeletion::Drop(_)) && claimed.contains(&(deletion.group(), ClaimKind::Compact));
+            !compacting && !claimed.contains(&(deletion.group(), ClaimKind::Change))
         };
-        let at = chores.iter().take_while(|(lsn, _)| *lsn <= synced).position(|(_, chore)| free(chore))?;
+        let at = deletions.iter().take_while(|(lsn, _)| *lsn <= synced).position(|(_, deletion)| free(deletion))?;
         drop(claimed);
-        let (_, chore) = chores.remove(at)?;
-        let claim = self.claim(chore.group())?;
-        Some((chore, claim))
+        let (_, deletion) = deletions.remove(at)?;
+        let claim = self.claim(deletion.group())?;
+        Some((deletion, claim))
     }
 
     /// Takes the exclusive claim to append to or delete a group's segments; `None` if it is held.
     pub(crate) fn claim(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
-        self.claim_to(group, Right::Change)
+        self.claim_to(group, ClaimKind::Change)
     }
 
     /// Waits for the claim to be free and takes it.
-    pub(crate) async fn claim_soon(self: &Rc<Self>, group: GroupId) -> Claim<R> {
+    pub(crate) async fn wait_for_claim(self: &Rc<Self>, group: GroupId) -> Claim<R> {
         loop {
             let released = self.released.notified();
             if let Some(claim) = self.claim(group) {
@@ -203,21 +203,21 @@ impl<R: Rt> Store<R> {
     }
 
     /// Takes the exclusive claim to receive a snapshot of the group.
-    pub(crate) fn claim_receipt(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
-        self.claim_to(group, Right::Receive)
+    pub(crate) fn claim_receive(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
+        self.claim_to(group, ClaimKind::Receive)
     }
 
     /// Takes the exclusive claim to compact a group. Does not block flushes or trims: compaction may take minutes, and an unflushed group pins the shared journal.
     pub(crate) fn claim_compaction(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
-        self.claim_to(group, Right::Compact)
+        self.claim_to(group, ClaimKind::Compact)
     }
 
-    fn claim_to(self: &Rc<Self>, group: GroupId, right: Right) -> Option<Claim<R>> {
-        self.claimed.borrow_mut().insert((group, right)).then(|| Claim { store: self.clone(), group, right })
+    fn claim_to(self: &Rc<Self>, group: GroupId, kind: ClaimKind) -> Option<Claim<R>> {
+        self.claimed.borrow_mut().insert((group, kind)).then(|| Claim { store: self.clone(), group, kind })
     }
 }
 
-impl<R: Rt> Chore<R> {
+impl<R: Rt> PendingDeletion<R> {
     pub(crate) fn group(&self) -> GroupId {
         match self {
             Self::Trim(group, _) => *group,
@@ -228,7 +228,7 @@ impl<R: Rt> Chore<R> {
 
 /// Kind of exclusive access to a group's segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Right {
+enum ClaimKind {
     /// Append, trim, drop.
     Change,
     /// Compact.
@@ -241,12 +241,12 @@ enum Right {
 pub(crate) struct Claim<R: Rt> {
     store: Rc<Store<R>>,
     group: GroupId,
-    right: Right,
+    kind: ClaimKind,
 }
 
 impl<R: Rt> Drop for Claim<R> {
     fn drop(&mut self) {
-        self.store.claimed.borrow_mut().remove(&(self.group, self.right));
+        self.store.claimed.borrow_mut().remove(&(self.group, self.kind));
         self.store.released.notify_waiters();
     }
 }

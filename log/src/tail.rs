@@ -41,9 +41,9 @@ impl TailEntry {
 /// Change in a tail's memory use, for the log directory's accounting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use = "memory accounting depends on it"]
-pub struct Moved {
+pub struct MemoryDelta {
     /// Unflushed bytes that were flushed or removed.
-    pub unsettled: usize,
+    pub unflushed: usize,
     /// Bytes added to the cache.
     pub cached_in: usize,
     /// Bytes removed from the cache.
@@ -55,15 +55,15 @@ pub struct Moved {
 pub struct Tail {
     entries: VecDeque<TailEntry>,
     cached: usize,
-    unsettled_bytes: usize,
+    unflushed_bytes: usize,
     cached_bytes: usize,
 }
 
 impl Tail {
     /// Memory of unflushed entries.
     #[must_use]
-    pub fn unsettled_bytes(&self) -> usize {
-        self.unsettled_bytes
+    pub fn unflushed_bytes(&self) -> usize {
+        self.unflushed_bytes
     }
 
     /// Memory of cached entries.
@@ -74,7 +74,7 @@ impl Tail {
 
     /// Returns the number of unflushed entries.
     #[must_use]
-    pub fn unsettled(&self) -> usize {
+    pub fn unflushed(&self) -> usize {
         self.entries.len() - self.cached
     }
 
@@ -92,7 +92,7 @@ impl Tail {
 
     /// Returns the oldest entry that is not durably flushed.
     #[must_use]
-    pub fn first_unsettled(&self) -> Option<Index> {
+    pub fn first_unflushed(&self) -> Option<Index> {
         self.entries.get(self.cached).map(|e| e.entry.index)
     }
 
@@ -102,27 +102,27 @@ impl Tail {
             assert!(entry.entry.index == last.entry.index.next(), "an entry was appended out of order");
             assert!(entry.entry.base_offset >= last.next_offset, "an entry was appended below the end");
         }
-        self.unsettled_bytes += entry.cost();
+        self.unflushed_bytes += entry.cost();
         self.entries.push_back(entry);
     }
 
     /// Marks entries up to `index` as flushed and therefore cached.
-    pub fn release(&mut self, index: Index) -> Moved {
-        let mut moved = Moved::default();
+    pub fn release(&mut self, index: Index) -> MemoryDelta {
+        let mut moved = MemoryDelta::default();
         while let Some(entry) = self.entries.get(self.cached).filter(|e| e.entry.index <= index) {
             let cost = entry.cost();
-            moved.unsettled += cost;
+            moved.unflushed += cost;
             moved.cached_in += cost;
             self.cached += 1;
         }
-        self.unsettled_bytes -= moved.unsettled;
+        self.unflushed_bytes -= moved.unflushed;
         self.cached_bytes += moved.cached_in;
         moved
     }
 
     /// Drops cached entries up to `index`.
-    pub fn evict(&mut self, index: Index) -> Moved {
-        let mut moved = Moved::default();
+    pub fn evict(&mut self, index: Index) -> MemoryDelta {
+        let mut moved = MemoryDelta::default();
         while self.cached > 0 && self.entries.front().is_some_and(|e| e.entry.index <= index) {
             moved.cached_out += self.pop_cost();
             self.cached -= 1;
@@ -132,19 +132,19 @@ impl Tail {
     }
 
     /// Drops every entry up to `upto` that ends at or before `start`, flushed or not.
-    pub fn trim(&mut self, start: Offset, upto: Index) -> Moved {
-        let mut moved = Moved::default();
+    pub fn trim(&mut self, start: Offset, upto: Index) -> MemoryDelta {
+        let mut moved = MemoryDelta::default();
         while self.entries.front().is_some_and(|e| e.next_offset <= start && e.entry.index <= upto) {
             let cost = self.pop_cost();
             if self.cached > 0 {
                 self.cached -= 1;
                 moved.cached_out += cost;
             } else {
-                moved.unsettled += cost;
+                moved.unflushed += cost;
             }
         }
         self.cached_bytes -= moved.cached_out;
-        self.unsettled_bytes -= moved.unsettled;
+        self.unflushed_bytes -= moved.unflushed;
         moved
     }
 
@@ -153,13 +153,13 @@ impl Tail {
     }
 
     /// Drops every entry after `index`; none may be flushed.
-    pub fn truncate(&mut self, index: Index) -> Moved {
-        let mut moved = Moved::default();
+    pub fn truncate(&mut self, index: Index) -> MemoryDelta {
+        let mut moved = MemoryDelta::default();
         while self.entries.back().is_some_and(|e| e.entry.index > index) {
             assert!(self.entries.len() > self.cached, "a flushed entry cannot be truncated");
-            moved.unsettled += self.entries.pop_back().map_or(0, |e| e.cost());
+            moved.unflushed += self.entries.pop_back().map_or(0, |e| e.cost());
         }
-        self.unsettled_bytes -= moved.unsettled;
+        self.unflushed_bytes -= moved.unflushed;
         moved
     }
 
@@ -189,7 +189,7 @@ impl Tail {
     }
 
     /// Estimates the arrival time of the newest, just recovered entry from its record timestamps.
-    pub fn found_last(&mut self) {
+    pub fn estimate_last_arrival(&mut self) {
         if let Some(last) = self.entries.back_mut() {
             last.arrived_ms = if last.max_timestamp < 0 { UNKNOWN_MS } else { last.max_timestamp };
         }
@@ -221,7 +221,7 @@ impl Tail {
     }
 
     /// Entries after `after` up to `upto`, at least one and about `bytes_max` bytes of them.
-    pub fn gather(&self, after: Index, upto: Index, bytes_max: usize) -> impl Iterator<Item = &TailEntry> {
+    pub fn range(&self, after: Index, upto: Index, bytes_max: usize) -> impl Iterator<Item = &TailEntry> {
         let first = self.first_index().unwrap_or_default();
         let skip = after.0.saturating_add(1).saturating_sub(first.0).min(self.entries.len() as u64) as usize;
         let mut bytes = 0;
@@ -271,7 +271,7 @@ impl Tail {
         assert!(self.cached <= self.entries.len(), "more cached entries than entries");
         let cost = |entries: &mut dyn Iterator<Item = &TailEntry>| entries.map(TailEntry::cost).sum::<usize>();
         assert!(cost(&mut self.entries.iter().take(self.cached)) == self.cached_bytes, "cached bytes are miscounted");
-        assert!(cost(&mut self.entries.iter().skip(self.cached)) == self.unsettled_bytes, "unflushed bytes are miscounted");
+        assert!(cost(&mut self.entries.iter().skip(self.cached)) == self.unflushed_bytes, "unflushed bytes are miscounted");
         for (a, b) in self.entries.iter().zip(self.entries.iter().skip(1)) {
             assert!(b.entry.index == a.entry.index.next(), "a gap in the tail's indexes");
             assert!(b.entry.base_offset == a.next_offset, "a gap in the tail's offsets");

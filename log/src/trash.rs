@@ -4,7 +4,7 @@
 //!
 //! A file is not truncated while a reader holds its `FileGuard`, or before the removal of its old name is durable. Startup resumes files left in the trash. If a crash restored the old name too, only the trash name is removed. After a process crash the renames may be unsynced, so startup syncs all source directories first.
 
-use crate::{error::Result, home::Home};
+use crate::{error::Result, log_dir::LogDir};
 use millpond_runtime::{File, Open, Rt, Space, limits::BLOCK_BYTES};
 use std::{
     cell::{Cell, RefCell},
@@ -29,50 +29,50 @@ pub struct Trash<R: Rt> {
     /// Bytes truncated per step.
     step: u64,
     /// Next file name, as a number.
-    names: Cell<u64>,
-    waiting: RefCell<VecDeque<Taken>>,
-    users: Rc<Users>,
+    next_name: Cell<u64>,
+    waiting: RefCell<VecDeque<TrashedFile>>,
+    guards: Rc<Guards>,
 }
 
 /// A file moved to the trash.
 #[derive(Debug)]
-pub struct Taken {
+pub struct TrashedFile {
     path: PathBuf,
-    user: Weak<User>,
+    guard: Weak<FileGuard>,
     /// Whether it was found at startup, so that its rename may not be durable.
-    is_found: bool,
+    found_at_startup: bool,
 }
 
 #[derive(Debug, Default)]
-struct Users {
-    by_path: RefCell<BTreeMap<PathBuf, Weak<User>>>,
+struct Guards {
+    by_path: RefCell<BTreeMap<PathBuf, Weak<FileGuard>>>,
     /// Signalled when a file is queued or a guard is dropped.
-    news: Notify,
+    changed: Notify,
 }
 
 /// Guard that keeps an open file from being truncated by the trash.
 #[derive(Debug)]
-pub struct User {
+pub struct FileGuard {
     path: PathBuf,
-    of: Rc<Users>,
+    registry: Rc<Guards>,
 }
 
-impl Drop for User {
+impl Drop for FileGuard {
     fn drop(&mut self) {
-        let mut by_path = self.of.by_path.borrow_mut();
+        let mut by_path = self.registry.by_path.borrow_mut();
         // A new file may have reused the path and have its own guard.
-        if by_path.get(&self.path).is_some_and(|user| user.strong_count() == 0) {
+        if by_path.get(&self.path).is_some_and(|guard| guard.strong_count() == 0) {
             by_path.remove(&self.path);
         }
         drop(by_path);
-        self.of.news.notify_one();
+        self.registry.changed.notify_one();
     }
 }
 
 impl<R: Rt> Trash<R> {
     /// Creates an empty trash; `dir` need not exist. `step` is the truncation step in bytes, a multiple of the block size.
     pub fn new(rt: &R, dir: PathBuf, step: u64) -> Self {
-        Self { rt: rt.clone(), dir, step, names: Cell::new(0), waiting: RefCell::default(), users: Rc::default() }
+        Self { rt: rt.clone(), dir, step, next_name: Cell::new(0), waiting: RefCell::default(), guards: Rc::default() }
     }
 
     /// Opens the trash and queues the files already in `dir`.
@@ -89,27 +89,27 @@ impl<R: Rt> Trash<R> {
                 tracing::warn!(file = %path.display(), "ignoring unknown file in the trash directory");
                 continue;
             };
-            trash.names.set(trash.names.get().max(number.saturating_add(1)));
-            trash.waiting.borrow_mut().push_back(Taken { path, user: Weak::new(), is_found: true });
+            trash.next_name.set(trash.next_name.get().max(number.saturating_add(1)));
+            trash.waiting.borrow_mut().push_back(TrashedFile { path, guard: Weak::new(), found_at_startup: true });
         }
         Ok(trash)
     }
 
     /// Returns a guard that keeps the file at `path` intact. Call before opening the file.
-    pub fn user(&self, path: &Path) -> Rc<User> {
-        let mut by_path = self.users.by_path.borrow_mut();
-        if let Some(user) = by_path.get(path).and_then(Weak::upgrade) {
-            return user;
+    pub fn guard(&self, path: &Path) -> Rc<FileGuard> {
+        let mut by_path = self.guards.by_path.borrow_mut();
+        if let Some(guard) = by_path.get(path).and_then(Weak::upgrade) {
+            return guard;
         }
-        let user = Rc::new(User { path: path.to_path_buf(), of: Rc::clone(&self.users) });
-        by_path.insert(path.to_path_buf(), Rc::downgrade(&user));
-        user
+        let guard = Rc::new(FileGuard { path: path.to_path_buf(), registry: Rc::clone(&self.guards) });
+        by_path.insert(path.to_path_buf(), Rc::downgrade(&guard));
+        guard
     }
 
     /// Moves a file to the trash. Sync its directory, then call `enqueue`; otherwise the next startup deletes it.
-    pub async fn take(&self, path: &Path) -> Result<Option<Taken>> {
-        let number = self.names.get();
-        self.names.set(number + 1);
+    pub async fn take(&self, path: &Path) -> Result<Option<TrashedFile>> {
+        let number = self.next_name.get();
+        self.next_name.set(number + 1);
         let to = self.dir.join(number.to_string());
         match self.rename(path, &to).await {
             Ok(()) => {}
@@ -117,8 +117,8 @@ impl<R: Rt> Trash<R> {
             Err(error) if error.is_disk_full() => return Ok(self.rt.remove(path).await.map(|()| None)?),
             Err(error) => return Err(error.into()),
         }
-        let user = self.users.by_path.borrow_mut().remove(path).unwrap_or_default();
-        Ok(Some(Taken { path: to, user, is_found: false }))
+        let guard = self.guards.by_path.borrow_mut().remove(path).unwrap_or_default();
+        Ok(Some(TrashedFile { path: to, guard, found_at_startup: false }))
     }
 
     async fn rename(&self, path: &Path, to: &Path) -> millpond_runtime::Result<()> {
@@ -136,9 +136,9 @@ impl<R: Rt> Trash<R> {
     }
 
     /// Queues files for deletion. Their renames must be durable.
-    pub fn forget(&self, taken: impl IntoIterator<Item = Taken>) {
+    pub fn enqueue(&self, taken: impl IntoIterator<Item = TrashedFile>) {
         self.waiting.borrow_mut().extend(taken);
-        self.users.news.notify_one();
+        self.guards.changed.notify_one();
     }
 
     /// Moves files of one directory to the trash, syncs the directory and queues them.
@@ -150,7 +150,7 @@ impl<R: Rt> Trash<R> {
         if !taken.is_empty() {
             self.rt.sync_dir(dir).await?;
         }
-        self.forget(taken.into_iter().flatten());
+        self.enqueue(taken.into_iter().flatten());
         Ok(())
     }
 
@@ -160,42 +160,42 @@ impl<R: Rt> Trash<R> {
     }
 
     /// Takes the next file that has no guard.
-    fn next(&self) -> Option<Taken> {
+    fn next(&self) -> Option<TrashedFile> {
         let mut waiting = self.waiting.borrow_mut();
-        let at = waiting.iter().position(|taken| taken.user.strong_count() == 0)?;
+        let at = waiting.iter().position(|taken| taken.guard.strong_count() == 0)?;
         waiting.remove(at)
     }
 }
 
 /// Deletes queued files until the log stops. The next startup resumes the rest.
-pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
-    let trash = home.store.handles().trash();
+pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+    let trash = log_dir.store.cache().trash();
     if trash.len() > 0
-        && let Err(error) = trash.sync_origins(&home).await
+        && let Err(error) = trash.sync_origins(&log_dir).await
     {
         // Do not truncate files whose old names may reappear.
         tracing::warn!(%error, "directory sync failed; trashed files are kept until the next start");
-        trash.waiting.borrow_mut().retain(|taken| !taken.is_found);
+        trash.waiting.borrow_mut().retain(|taken| !taken.found_at_startup);
     }
-    while !home.stopping() {
-        let (news, closing) = (trash.users.news.notified(), home.closing.notified());
+    while !log_dir.stopping() {
+        let (changed, closing) = (trash.guards.changed.notified(), log_dir.closing.notified());
         match trash.next() {
             Some(taken) => {
-                if let Err(error) = trash.cut(&home, &taken).await {
+                if let Err(error) = trash.delete_gradually(&log_dir, &taken).await {
                     tracing::warn!(file = %taken.path.display(), %error, "failed to delete a trashed file; it is kept until the next start");
                 }
             }
-            None if home.stopping() => return,
-            None => futures_lite::future::or(news, closing).await,
+            None if log_dir.stopping() => return,
+            None => futures_lite::future::or(changed, closing).await,
         }
     }
 }
 
 impl<R: Rt> Trash<R> {
     /// Syncs all directories that files were taken from.
-    async fn sync_origins(&self, home: &Home<R>) -> Result<()> {
-        let groups = home.dir.join("groups");
-        let mut dirs = vec![home.dir.join("journal"), groups.clone()];
+    async fn sync_origins(&self, log_dir: &LogDir<R>) -> Result<()> {
+        let groups = log_dir.dir.join("groups");
+        let mut dirs = vec![log_dir.dir.join("journal"), groups.clone()];
         match self.rt.list(&groups).await {
             Ok(names) => dirs.extend(names.into_iter().map(|name| groups.join(name))),
             Err(error) if error.is_not_found() => {}
@@ -203,7 +203,7 @@ impl<R: Rt> Trash<R> {
         }
         for dir in dirs {
             // Nothing is truncated after a stop, so do not delay shutdown with thousands of syncs.
-            if home.stopping() {
+            if log_dir.stopping() {
                 break;
             }
             match self.rt.sync_dir(&dir).await {
@@ -225,33 +225,33 @@ impl<R: Rt> Trash<R> {
     }
 
     /// Truncates a file in steps, then removes it.
-    async fn cut(&self, home: &Home<R>, taken: &Taken) -> Result<()> {
+    async fn delete_gradually(&self, log_dir: &LogDir<R>, taken: &TrashedFile) -> Result<()> {
         let path = &taken.path;
         if self.removed_extra_name(path).await? {
             return Ok(());
         }
         let file = self.rt.open(path, Open::ReadWrite).await?;
         let mut left = file.len().await?;
-        while left > self.step && !home.stopping() {
+        while left > self.step && !log_dir.stopping() {
             left = (left - self.step).next_multiple_of(BLOCK_BYTES as u64);
             file.truncate(left).await?;
             file.sync().await?;
-            self.rest(home, self.step).await;
+            self.throttle(log_dir, self.step).await;
         }
         file.close().await?;
         if left <= self.step {
             self.rt.remove(path).await?;
-            self.rest(home, left).await;
+            self.throttle(log_dir, left).await;
         }
         Ok(())
     }
 
     /// Pauses in proportion to the freed `bytes`, unless the disk is nearly full.
-    async fn rest(&self, home: &Home<R>, bytes: u64) {
+    async fn throttle(&self, log_dir: &LogDir<R>, bytes: u64) {
         let enough =
-            |space: Space| space.free >= (space.total / FREE_ONE_IN).max(home.config().disk_reserve_bytes.saturating_mul(FREE_RESERVES));
+            |space: Space| space.free >= (space.total / FREE_ONE_IN).max(log_dir.config().disk_reserve_bytes.saturating_mul(FREE_RESERVES));
         if self.rt.space(&self.dir).await.is_ok_and(enough) {
-            home.nap(PAUSE.mul_f64(bytes as f64 / self.step as f64)).await;
+            log_dir.sleep_or_close(PAUSE.mul_f64(bytes as f64 / self.step as f64)).await;
         }
     }
 }

@@ -19,7 +19,7 @@ fn open(sim: &Sim) -> Log<SimRt> {
     let config = LogConfig {
         disk_reserve_bytes: 0,
         journal_file_bytes: 4 << 20,
-        flush_bytes_max: 1 << 20,
+        commit_bytes_max: 1 << 20,
         journal_files_max: 4,
         ..LogConfig::default()
     };

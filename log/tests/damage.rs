@@ -16,18 +16,18 @@ use std::{
 
 const NODE: NodeId = NodeId(1);
 const DAMAGED: GroupId = GroupId(9);
-const WELL: GroupId = GroupId(10);
-const HOME: &str = "/data/core-00";
+const HEALTHY: GroupId = GroupId(10);
+const LOG_DIR: &str = "/data/core-00";
 
 fn config() -> LogConfig {
     LogConfig {
         journal_file_bytes: 256 << 10,
         journal_files_max: 4,
-        flush_bytes_max: 32 << 10,
+        commit_bytes_max: 32 << 10,
         unsynced_bytes_max: 128 << 10,
         tail_bytes_max: 512 << 10,
-        settle_bytes: 8 << 10,
-        settle_run_bytes_max: 32 << 10,
+        flush_threshold_bytes: 8 << 10,
+        flush_run_bytes_max: 32 << 10,
         disk_reserve_bytes: 0,
         maintain_every: Duration::from_millis(100),
         ..LogConfig::default()
@@ -35,7 +35,7 @@ fn config() -> LogConfig {
 }
 
 fn open(sim: &Sim) -> Result<Log<SimRt>, LogError> {
-    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(HOME), config())).unwrap().map(|(log, _)| log)
+    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config())).unwrap().map(|(log, _)| log)
 }
 
 fn batch(offset: u64) -> Bytes {
@@ -71,17 +71,17 @@ async fn read(log: &Log<SimRt>, group: GroupId) -> Result<u64, LogError> {
 }
 
 fn segments(sim: &Sim, group: GroupId) -> Vec<(PathBuf, u64)> {
-    let dir = Path::new(HOME).join("groups").join(group.to_string());
+    let dir = Path::new(LOG_DIR).join("groups").join(group.to_string());
     let files = sim.node(NODE).disk().files().into_iter();
     files.filter(|(path, _)| path.starts_with(&dir) && path.extension().is_some_and(|e| e == "seg")).collect()
 }
 
 /// Two replicas whose records are in segments, several of them.
-fn home(sim: &Sim) -> Log<SimRt> {
+fn filled_log(sim: &Sim) -> Log<SimRt> {
     let log = open(sim).unwrap();
     let l = log.clone();
     let filled = sim.block_on(NODE, |rt| async move {
-        for group in [DAMAGED, WELL] {
+        for group in [DAMAGED, HEALTHY] {
             let settings = GroupConfig { segment_bytes: 16 << 10, ..GroupConfig::default() };
             l.synced(l.create_replica(group, settings, Bytes::from_static(b"members"))?).await?;
             fill(&l, group, 0..300).await?;
@@ -92,16 +92,16 @@ fn home(sim: &Sim) -> Log<SimRt> {
         Ok::<_, LogError>(())
     });
     filled.unwrap().unwrap();
-    assert!([DAMAGED, WELL].iter().all(|group| segments(sim, *group).len() > 2));
+    assert!([DAMAGED, HEALTHY].iter().all(|group| segments(sim, *group).len() > 2));
     log
 }
 
 /// Cuts the power and flips a bit in the damaged group's first segment, or its last if `active`.
-fn spoil(sim: &Sim, growing: bool, from_end: bool) {
+fn corrupt(sim: &Sim, active: bool, from_end: bool) {
     sim.crash(NODE);
     let mut files = segments(sim, DAMAGED);
     files.sort();
-    let (path, len) = if growing { files.last().unwrap() } else { &files[0] };
+    let (path, len) = if active { files.last().unwrap() } else { &files[0] };
     let disk = sim.node(NODE).disk();
     let written = |at: &u64| disk.read_stable(path, at / 512 * 512, 512).is_ok_and(|sector| sector[(at % 512) as usize] != 0);
     let at = if from_end { (0..*len).rev().find(written).unwrap() } else { (4500..*len).find(written).unwrap() };
@@ -110,7 +110,7 @@ fn spoil(sim: &Sim, growing: bool, from_end: bool) {
 }
 
 /// Drops the damaged replica and recreates it with the same id once its files are deleted.
-fn make_anew(sim: &Sim, log: &Log<SimRt>) {
+fn rebuild(sim: &Sim, log: &Log<SimRt>) {
     let l = log.clone();
     let made = sim.block_on(NODE, |rt| async move {
         let lsn = l.drop_group(DAMAGED)?;
@@ -140,9 +140,9 @@ fn make_anew(sim: &Sim, log: &Log<SimRt>) {
     assert_eq!(log.replica(DAMAGED).unwrap().members.bytes, Bytes::from_static(b"others"));
 }
 
-fn refuses_the_damaged_one_alone(sim: &Sim, log: &Log<SimRt>) {
+fn assert_only_damaged_group_fails(sim: &Sim, log: &Log<SimRt>) {
     let l = log.clone();
-    let (damaged, well) = sim.block_on(NODE, |_| async move { (read(&l, DAMAGED).await, read(&l, WELL).await) }).unwrap();
+    let (damaged, well) = sim.block_on(NODE, |_| async move { (read(&l, DAMAGED).await, read(&l, HEALTHY).await) }).unwrap();
     assert!(matches!(damaged, Err(LogError::Damaged { group: DAMAGED, .. })), "{damaged:?}");
     assert_eq!(well.unwrap(), 300);
 }
@@ -150,36 +150,36 @@ fn refuses_the_damaged_one_alone(sim: &Sim, log: &Log<SimRt>) {
 #[test]
 fn damage_found_at_startup_does_not_affect_other_groups() {
     let sim = Sim::new(1);
-    drop(home(&sim));
-    spoil(&sim, false, true);
+    drop(filled_log(&sim));
+    corrupt(&sim, false, true);
     let log = open(&sim).unwrap();
     let found = log.take_damaged();
     assert!(found.len() == 1 && found[0].0 == DAMAGED && found[0].1.contains(".seg is damaged"), "{found:?}");
     assert!(log.take_damaged().is_empty() && log.damaged(DAMAGED).is_some());
-    refuses_the_damaged_one_alone(&sim, &log);
+    assert_only_damaged_group_fails(&sim, &log);
     // Unflushed entries stay in the journal and are recovered.
     let l = log.clone();
-    sim.block_on(NODE, |_| async move { fill(&l, WELL, 300..600).await }).unwrap().unwrap();
+    sim.block_on(NODE, |_| async move { fill(&l, HEALTHY, 300..600).await }).unwrap().unwrap();
     drop(log);
     sim.crash(NODE);
     sim.restart(NODE);
     let log = open(&sim).unwrap();
     assert!(log.damaged(DAMAGED).is_some() && log.replica(DAMAGED).unwrap().last_index == Index(300));
-    make_anew(&sim, &log);
+    rebuild(&sim, &log);
 }
 
 #[test]
 fn damage_found_by_a_flush_stops_only_that_group() {
     let sim = Sim::new(2);
-    drop(home(&sim));
-    spoil(&sim, true, true);
+    drop(filled_log(&sim));
+    corrupt(&sim, true, true);
     let log = open(&sim).unwrap();
     assert!(log.damaged(DAMAGED).is_none(), "the active segment is loaded lazily");
     let l = log.clone();
     let filled = sim.block_on(NODE, |rt| async move {
         for n in 0..40 {
             fill(&l, DAMAGED, 300 + n..301 + n).await?;
-            fill(&l, WELL, 300 + n..301 + n).await?;
+            fill(&l, HEALTHY, 300 + n..301 + n).await?;
         }
         rt.sleep(Duration::from_secs(1)).await;
         Ok::<_, LogError>(())
@@ -187,23 +187,23 @@ fn damage_found_by_a_flush_stops_only_that_group() {
     filled.unwrap().unwrap();
     assert_eq!(log.take_damaged().len(), 1);
     let l = log.clone();
-    assert_eq!(sim.block_on(NODE, |_| async move { read(&l, WELL).await }).unwrap().unwrap(), 340);
-    make_anew(&sim, &log);
+    assert_eq!(sim.block_on(NODE, |_| async move { read(&l, HEALTHY).await }).unwrap().unwrap(), 340);
+    rebuild(&sim, &log);
 }
 
 #[test]
 fn damage_found_by_a_read_is_suspected_until_verified() {
     let sim = Sim::new(3);
-    drop(home(&sim));
-    spoil(&sim, false, false);
+    drop(filled_log(&sim));
+    corrupt(&sim, false, false);
     let log = open(&sim).unwrap();
     assert!(log.take_damaged().is_empty() && log.take_suspects().is_empty());
-    refuses_the_damaged_one_alone(&sim, &log);
+    assert_only_damaged_group_fails(&sim, &log);
     assert_eq!(log.take_suspects(), [DAMAGED]);
     let l = log.clone();
     let error = sim.block_on(NODE, |_| async move { l.verify(DAMAGED).await }).unwrap().unwrap_err();
     assert!(error.is_damage(), "{error}");
     log.note_damage(DAMAGED, &error);
     assert_eq!(log.take_damaged().len(), 1);
-    make_anew(&sim, &log);
+    rebuild(&sim, &log);
 }

@@ -5,7 +5,7 @@
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogStats, ReadLimits};
-use millpond_runtime::{Cores, CoresConfig, GroupId, Offset, Rt, Share, ring::RingRt};
+use millpond_runtime::{Cores, CoresConfig, GroupId, Offset, Rt, SchedulingClass, ring::RingRt};
 use std::{
     cell::Cell,
     path::{Path, PathBuf},
@@ -49,10 +49,10 @@ async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (L
     for conn in 0..conns {
         let (log, left) = (log.clone(), left.clone());
         let ready = batch(conn, len);
-        rt.spawn("appender", Share::Serve, async move {
+        rt.spawn("appender", SchedulingClass::Serve, async move {
             let header = millpond_batch::check(&ready).unwrap();
             for _ in 0..each {
-                log.wait_room().await;
+                log.wait_for_capacity().await;
                 let appended = log.append(GroupId(1 + conn % GROUPS), ready.clone(), &header, 0).unwrap();
                 let Appended::New { lsn, .. } = appended else { unreachable!("no producer, no duplicate") };
                 log.synced(lsn).await.unwrap();
@@ -102,8 +102,8 @@ fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(dir: &Path, r
 fn appends_on_a_real_disk_survive_a_restart() {
     let (conns, each, len) = (env("CONNS", 16), env("EACH", 50), env("LEN", 16 << 10) as usize);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let home = dir.path().join("core-00");
-    let at = home.clone();
+    let log_dir = dir.path().join("core-00");
+    let at = log_dir.clone();
     let (stats, took) = on_one_core(dir.path(), move |rt| fill(rt, at.clone(), conns, each, len));
     let mb = stats.bytes_appended as f64 / 1e6;
     println!(
@@ -112,7 +112,7 @@ fn appends_on_a_real_disk_survive_a_restart() {
         mb / took,
         stats.syncs as f64 / stats.entries_synced as f64
     );
-    let (records, bytes) = on_one_core(dir.path(), move |rt| read_back(rt, home.clone()));
+    let (records, bytes) = on_one_core(dir.path(), move |rt| read_back(rt, log_dir.clone()));
     assert_eq!((records, bytes), (conns * each, stats.bytes_appended));
     assert!(stats.syncs < conns * each, "concurrent appends share syncs");
 }

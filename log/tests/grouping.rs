@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogStats, Lsn};
 use millpond_runtime::{
-    GroupId, NodeId, Rt, Share,
+    GroupId, NodeId, Rt, SchedulingClass,
     sim::{Sim, SimRt},
 };
 use std::{cell::Cell, path::PathBuf, rc::Rc, time::Duration};
@@ -44,7 +44,7 @@ fn load(seed: u64, records: usize) -> LogStats {
         let running = Rc::new(Cell::new(16));
         for producer in 0..running.get() {
             let (log, running) = (log.clone(), Rc::clone(&running));
-            rt.spawn("producer", Share::Serve, async move {
+            rt.spawn("producer", SchedulingClass::Serve, async move {
                 for _ in 0..4 {
                     log.wait_turn(Duration::from_secs(10)).await;
                     let lsn = append(&log, GroupId(producer % 4), batch(records));
@@ -78,10 +78,10 @@ fn producers_waiting_for_capacity_are_served_fairly() {
         let config = LogConfig {
             journal_file_bytes: 1 << 20,
             journal_files_max: 4,
-            flush_bytes_max: 64 << 10,
+            commit_bytes_max: 64 << 10,
             unsynced_bytes_max: 64 << 10,
             tail_bytes_max: 1 << 20,
-            settle_bytes: 64 << 10,
+            flush_threshold_bytes: 64 << 10,
             disk_reserve_bytes: 0,
             ..LogConfig::default()
         };
@@ -89,7 +89,7 @@ fn producers_waiting_for_capacity_are_served_fairly() {
         let appended: Rc<[Cell<u32>; 4]> = Rc::default();
         for producer in 0..4 {
             let (rt, log, appended) = (rt.clone(), log.clone(), Rc::clone(&appended));
-            rt.clone().spawn("producer", Share::Serve, async move {
+            rt.clone().spawn("producer", SchedulingClass::Serve, async move {
                 while appended.iter().map(Cell::get).sum::<u32>() < 1_000 {
                     if !log.admits() {
                         log.wait_turn(Duration::from_millis(200)).await;

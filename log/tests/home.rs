@@ -4,7 +4,7 @@
 
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
-use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogError, ReadLimits, Recovered, journal::format::FlushHeader};
+use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogError, ReadLimits, Recovered, journal::format::CommitHeader};
 use millpond_runtime::{
     CoreId, GroupId, NodeId, Offset, Rt,
     sim::{DiskFault, Sim, SimRt},
@@ -16,17 +16,17 @@ use std::{
 
 const NODE: NodeId = NodeId(1);
 const GROUP: GroupId = GroupId(9);
-const HOME: &str = "/data/core-00";
+const LOG_DIR: &str = "/data/core-00";
 
 fn config() -> LogConfig {
     LogConfig {
         journal_file_bytes: 256 << 10,
         journal_files_max: 4,
-        flush_bytes_max: 32 << 10,
+        commit_bytes_max: 32 << 10,
         unsynced_bytes_max: 128 << 10,
         tail_bytes_max: 512 << 10,
-        settle_bytes: 32 << 10,
-        settle_run_bytes_max: 64 << 10,
+        flush_threshold_bytes: 32 << 10,
+        flush_run_bytes_max: 64 << 10,
         disk_reserve_bytes: 0,
         ..LogConfig::default()
     }
@@ -44,7 +44,7 @@ fn batch(value: &[u8]) -> BytesMut {
 fn the_largest_timestamp_of_older_batches_is_computed() {
     const NOW: i64 = 1_700_000_000_000;
     let sim = Sim::new(5);
-    let log = home_with(&sim, 0);
+    let log = log_with(&sim, 0);
     let find = |log: &Log<SimRt>| {
         let log = log.clone();
         sim.block_on(NODE, |_| async move { log.offset_for_time(GROUP, NOW + 1).await }).unwrap().unwrap()
@@ -77,7 +77,7 @@ fn the_largest_timestamp_of_older_batches_is_computed() {
 #[test]
 fn records_without_a_timestamp_cost_lookups_nothing() {
     let sim = Sim::new(6);
-    let log = home_with(&sim, 0);
+    let log = log_with(&sim, 0);
     let l = log.clone();
     let appended = sim.block_on(NODE, |_| async move {
         for _ in 0..50 {
@@ -111,7 +111,7 @@ async fn append(log: &Log<SimRt>, value: &[u8]) -> Result<Offset, LogError> {
 }
 
 fn open(sim: &Sim, config: LogConfig) -> Result<(Log<SimRt>, Recovered), LogError> {
-    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(HOME), config)).unwrap()
+    sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config)).unwrap()
 }
 
 fn power_cut(sim: &Sim) {
@@ -120,7 +120,7 @@ fn power_cut(sim: &Sim) {
 }
 
 /// Returns a log with one group and `n` synced records.
-fn home_with(sim: &Sim, n: usize) -> Log<SimRt> {
+fn log_with(sim: &Sim, n: usize) -> Log<SimRt> {
     let (log, recovered) = open(sim, config()).unwrap();
     assert!(recovered.fresh);
     let l = log.clone();
@@ -156,7 +156,7 @@ fn a_first_start_an_empty_start_and_a_clean_start() {
 #[test]
 fn corruption_before_a_sync_marker_is_reported() {
     let sim = Sim::new(2);
-    let log = home_with(&sim, 5);
+    let log = log_with(&sim, 5);
     sim.run_for(Duration::from_millis(100)).unwrap();
     assert!(log.stats().marks > 0);
     drop(log);
@@ -178,8 +178,8 @@ fn corruption_before_a_sync_marker_is_reported() {
 }
 
 /// Crashes right after an ack, before any sync marker. Returns the file and byte range of the last commit.
-fn home_that_dies_at_its_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std::ops::Range<u64>) {
-    let log = home_with(sim, 3);
+fn crash_after_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std::ops::Range<u64>) {
+    let log = log_with(sim, 3);
     let value = vec![b'v'; value_len];
     let at = sim.block_on(NODE, |_| async move { append(&log, &value).await }).unwrap().unwrap();
     assert_eq!(at, Offset(3));
@@ -187,8 +187,8 @@ fn home_that_dies_at_its_last_ack(sim: &Sim, value_len: usize) -> (PathBuf, std:
     sim.restart(NODE);
     let file = journal_files(sim)[0].clone();
     let bytes = sim.node(NODE).disk().read_stable(&file, 0, 256 << 10).unwrap();
-    let headers = (4096..bytes.len()).step_by(4096).filter_map(|at| FlushHeader::decode(&bytes[at..]).ok());
-    let last = headers.map(|(header, _)| header).max_by_key(|header| header.flush_seq).unwrap();
+    let headers = (4096..bytes.len()).step_by(4096).filter_map(|at| CommitHeader::decode(&bytes[at..]).ok());
+    let last = headers.map(|(header, _)| header).max_by_key(|header| header.commit_seq).unwrap();
     assert_eq!(last.frames, 1, "no mark");
     (file, last.position..last.position + last.disk_len())
 }
@@ -199,9 +199,9 @@ fn bit_flip_in_the_last_acked_commit_is_reported_with_its_position() {
         let (mut reported, mut harmless) = (0, 0);
         for step in 0.. {
             let sim = Sim::new(20);
-            let (file, flush) = home_that_dies_at_its_last_ack(&sim, value_len);
-            let at = flush.start + step * 13;
-            if at >= flush.end {
+            let (file, commit) = crash_after_last_ack(&sim, value_len);
+            let at = commit.start + step * 13;
+            if at >= commit.end {
                 break;
             }
             let disk = sim.node(NODE).disk();
@@ -230,7 +230,7 @@ fn torn_commit_is_discarded_and_earlier_ones_survive() {
     let (mut torn, mut lost, mut kept) = (0, 0, 0);
     for seed in 0..300 {
         let sim = Sim::new(seed);
-        let log = home_with(&sim, 3);
+        let log = log_with(&sim, 3);
         let polls = sim.node(NODE).polls();
         sim.crash_at_poll(NODE, polls + seed % 12);
         let value = vec![b'v'; 20_000];
@@ -251,21 +251,21 @@ fn torn_commit_is_discarded_and_earlier_ones_survive() {
 #[test]
 fn missing_journal_is_not_a_first_start() {
     let sim = Sim::new(3);
-    let log = home_with(&sim, 2000);
-    assert!(log.stats().settles > 0, "the group has segments");
+    let log = log_with(&sim, 2000);
+    assert!(log.stats().flushes > 0, "the group has segments");
     sim.block_on(NODE, |_| async move { log.close().await }).unwrap();
     sim.crash(NODE);
     for file in journal_files(&sim) {
         sim.node(NODE).disk().lose_name(&file).unwrap();
     }
     sim.restart(NODE);
-    assert!(matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == Path::new(HOME).join("journal")));
+    assert!(matches!(open(&sim, config()), Err(LogError::Corrupt { file, .. }) if file == Path::new(LOG_DIR).join("journal")));
 }
 
 #[test]
 fn a_missing_file_between_others_is_named() {
     let sim = Sim::new(4);
-    let log = home_with(&sim, 1000);
+    let log = log_with(&sim, 1000);
     // Files are added as they fill and retired once flushed.
     let more = (0..3000).take_while(|_| journal_files(&sim).len() < 3);
     for n in more {
@@ -284,9 +284,9 @@ fn a_missing_file_between_others_is_named() {
 #[test]
 fn log_dir_of_another_node_is_rejected() {
     let sim = Sim::new(5);
-    drop(home_with(&sim, 1));
+    drop(log_with(&sim, 1));
     power_cut(&sim);
-    for foreign in [LogConfig { node_id: 8, ..config() }, LogConfig { cluster_id: 8, ..config() }, LogConfig { home: 8, ..config() }] {
+    for foreign in [LogConfig { node_id: 8, ..config() }, LogConfig { cluster_id: 8, ..config() }, LogConfig { log_dir: 8, ..config() }] {
         assert!(matches!(open(&sim, foreign), Err(LogError::Foreign { .. })));
     }
     assert!(open(&sim, config()).is_ok());
@@ -295,12 +295,12 @@ fn log_dir_of_another_node_is_rejected() {
 #[test]
 fn log_dir_may_be_opened_by_another_core() {
     let sim = Sim::new(6);
-    drop(home_with(&sim, 10));
+    drop(log_with(&sim, 10));
     power_cut(&sim);
     let (done, seen) = (std::rc::Rc::new(std::cell::Cell::new(None)), std::rc::Rc::new(std::cell::Cell::new(false)));
     let (d, s) = (done.clone(), seen.clone());
     sim.node(NODE).start(CoreId(5), |rt| async move {
-        let (log, _) = Log::open(rt, PathBuf::from(HOME), config()).await.unwrap();
+        let (log, _) = Log::open(rt, PathBuf::from(LOG_DIR), config()).await.unwrap();
         d.set(log.state(GROUP).map(|state| state.high_watermark));
         s.set(true);
     });
@@ -311,7 +311,7 @@ fn log_dir_may_be_opened_by_another_core() {
 #[test]
 fn failed_sync_halts_the_node_without_acknowledging() {
     let sim = Sim::new(7);
-    let log = home_with(&sim, 3);
+    let log = log_with(&sim, 3);
     sim.node(NODE).disk().inject(".jnl", DiskFault::SyncError);
     let acked = std::rc::Rc::new(std::cell::Cell::new(false));
     let a = acked.clone();
@@ -329,7 +329,7 @@ fn failed_sync_halts_the_node_without_acknowledging() {
 fn a_full_disk_refuses_appends_serves_reads_and_recovers() {
     let sim = Sim::new(8);
     let config = LogConfig { disk_reserve_bytes: 256 << 10, ..config() };
-    let log = home_with(&sim, 3);
+    let log = log_with(&sim, 3);
     drop(log);
     power_cut(&sim);
     let (log, _) = open(&sim, config).unwrap();
@@ -344,11 +344,11 @@ fn a_full_disk_refuses_appends_serves_reads_and_recovers() {
         .unwrap();
     assert!(matches!(refused, Err(LogError::DiskFull { reserve: 262_144, .. })), "{refused:?}");
     assert_eq!(read.unwrap().batches.len(), 3);
-    assert!(log.stats().disk_full && !log.room());
+    assert!(log.stats().disk_full && !log.has_capacity());
     sim.node(NODE).disk().set_quota(None);
     let l = log.clone();
     let appended = sim.block_on(NODE, |_| async move {
-        l.wait_room().await;
+        l.wait_for_capacity().await;
         append(&l, b"room again").await
     });
     assert_eq!(appended.unwrap().unwrap(), Offset(3));
@@ -357,14 +357,14 @@ fn a_full_disk_refuses_appends_serves_reads_and_recovers() {
 #[test]
 fn concurrent_appends_share_a_sync() {
     let sim = Sim::new(9);
-    let log = home_with(&sim, 0);
+    let log = log_with(&sim, 0);
     let before = log.stats().syncs;
     let finished = std::rc::Rc::new(std::cell::Cell::new(0));
     let (l, f) = (log.clone(), finished.clone());
     sim.node(NODE).start(CoreId(0), |rt| async move {
         for i in 0..64 {
             let (l, f) = (l.clone(), f.clone());
-            rt.spawn("appender", millpond_runtime::Share::Serve, async move {
+            rt.spawn("appender", millpond_runtime::SchedulingClass::Serve, async move {
                 append(&l, format!("{i}").as_bytes()).await.unwrap();
                 f.set(f.get() + 1);
             });
@@ -378,7 +378,7 @@ fn concurrent_appends_share_a_sync() {
 #[test]
 fn dropped_waiter_does_not_affect_others() {
     let sim = Sim::new(10);
-    let log = home_with(&sim, 0);
+    let log = log_with(&sim, 0);
     let ok = sim.block_on(NODE, |rt| async move {
         let first = batch(b"a");
         let header = millpond_batch::check(&first).unwrap();
@@ -394,7 +394,7 @@ fn dropped_waiter_does_not_affect_others() {
 #[test]
 fn unsynced_data_of_a_killed_process_is_synced_before_it_is_served() {
     let sim = Sim::new(11);
-    let log = home_with(&sim, 1);
+    let log = log_with(&sim, 1);
     sim.run_for(Duration::from_millis(100)).unwrap();
     let disk = sim.node(NODE).disk();
     let file = journal_files(&sim)[0].clone();
@@ -417,7 +417,7 @@ fn stale_name_of_a_retired_file_is_recognized() {
     let mut came_back = 0;
     for seed in 0..40 {
         let sim = Sim::new(seed);
-        let log = home_with(&sim, 1);
+        let log = log_with(&sim, 1);
         let disk = sim.node(NODE).disk();
         let spares = || disk.files().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "spare")).count();
         let l = log.clone();
@@ -425,7 +425,7 @@ fn stale_name_of_a_retired_file_is_recognized() {
         let first = journal_files(&sim)[0].clone();
         let retired = || spares() > 0 && !journal_files(&sim).contains(&first);
         sim.run_until(retired, Duration::from_secs(60)).unwrap();
-        disk.inject("journal", DiskFault::NamesGivenUp);
+        disk.inject("journal", DiskFault::DirChangesDropped);
         let _ = sim.run_until(|| sim.halted(NODE).is_some(), Duration::from_secs(60));
         assert!(sim.halted(NODE).unwrap().contains("sync directory"), "seed {seed}");
         drop(log);
@@ -456,7 +456,7 @@ fn spare_file_with_two_names_is_used_once() {
     let mut had_two_names = 0;
     for seed in 0..20 {
         let sim = Sim::new(seed);
-        let log = home_with(&sim, 1);
+        let log = log_with(&sim, 1);
         let spares = || {
             let files = sim.node(NODE).disk().files().into_iter().map(|(path, _)| path);
             files.filter(|path| path.extension().is_some_and(|e| e == "spare")).collect::<Vec<_>>()
@@ -483,8 +483,8 @@ fn spare_file_with_two_names_is_used_once() {
 }
 
 /// Returns a log in the middle of compacting many sealed segments.
-fn home_in_compaction(sim: &Sim) -> Log<SimRt> {
-    let config = LogConfig { settle_bytes: 4 << 10, maintain_every: Duration::from_secs(3600), ..config() };
+fn log_in_compaction(sim: &Sim) -> Log<SimRt> {
+    let config = LogConfig { flush_threshold_bytes: 4 << 10, maintain_every: Duration::from_secs(3600), ..config() };
     let (log, _) = open(sim, config.clone()).unwrap();
     let l = log.clone();
     let filled = sim.block_on(NODE, |_| async move {
@@ -503,32 +503,32 @@ fn home_in_compaction(sim: &Sim) -> Log<SimRt> {
 }
 
 fn group_files(sim: &Sim) -> Vec<PathBuf> {
-    let dir = Path::new(HOME).join("groups").join(GROUP.to_string());
+    let dir = Path::new(LOG_DIR).join("groups").join(GROUP.to_string());
     sim.node(NODE).disk().files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(&dir)).collect()
 }
 
 #[test]
 fn a_group_dropped_in_the_middle_of_its_compaction_leaves_no_file() {
     let sim = Sim::new(12);
-    let log = home_in_compaction(&sim);
+    let log = log_in_compaction(&sim);
     let l = log.clone();
     sim.block_on(NODE, |_| async move { l.synced(l.drop_group(GROUP).unwrap()).await }).unwrap().unwrap();
     assert!(!group_files(&sim).is_empty(), "dropping waits for the compaction");
     sim.run_until(|| group_files(&sim).is_empty(), Duration::from_secs(1)).unwrap();
     sim.run_for(Duration::from_secs(1)).unwrap();
     let stats = log.stats();
-    assert_eq!((stats.compactions, stats.compactions_overtaken), (0, 1));
+    assert_eq!((stats.compactions, stats.compactions_interrupted), (0, 1));
     assert_eq!(group_files(&sim), Vec::<PathBuf>::new());
 }
 
 /// Files in the trash, with their lengths.
 fn trash(sim: &Sim) -> Vec<u64> {
-    let dir = Path::new(HOME).join("trash");
+    let dir = Path::new(LOG_DIR).join("trash");
     sim.node(NODE).disk().files().into_iter().filter(|(path, _)| path.starts_with(&dir)).map(|(_, len)| len).collect()
 }
 
 /// Returns a log whose group has flushed about 60 KiB to one segment.
-fn home_with_a_segment(sim: &Sim) -> Log<SimRt> {
+fn log_with_a_segment(sim: &Sim) -> Log<SimRt> {
     let (log, _) = open(sim, config_of_trash()).unwrap();
     let l = log.clone();
     let filled = sim.block_on(NODE, |_| async move {
@@ -539,13 +539,13 @@ fn home_with_a_segment(sim: &Sim) -> Log<SimRt> {
         Ok::<_, LogError>(())
     });
     filled.unwrap().unwrap();
-    sim.run_until(|| log.stats().bytes_settled > 60_000, Duration::from_secs(60)).unwrap();
+    sim.run_until(|| log.stats().bytes_flushed > 60_000, Duration::from_secs(60)).unwrap();
     log
 }
 
 fn config_of_trash() -> LogConfig {
     // Sized so that no journal file goes to the trash.
-    LogConfig { trash_step_bytes: 8 << 10, compression_level: 0, journal_file_bytes: 2 << 20, settle_bytes: 8 << 10, ..config() }
+    LogConfig { trash_step_bytes: 8 << 10, compression_level: 0, journal_file_bytes: 2 << 20, flush_threshold_bytes: 8 << 10, ..config() }
 }
 
 fn drop_it(sim: &Sim, log: &Log<SimRt>) {
@@ -557,7 +557,7 @@ fn drop_it(sim: &Sim, log: &Log<SimRt>) {
 #[test]
 fn deleted_segment_is_moved_at_once_and_truncated_in_steps() {
     let sim = Sim::new(14);
-    let log = home_with_a_segment(&sim);
+    let log = log_with_a_segment(&sim);
     let whole = sim.node(NODE).disk().files().into_iter().find(|(path, _)| path.extension().is_some_and(|e| e == "seg")).unwrap().1;
     drop_it(&sim, &log);
     let mut seen = vec![whole];
@@ -575,7 +575,7 @@ fn deleted_segment_is_moved_at_once_and_truncated_in_steps() {
 #[test]
 fn deleted_segment_stays_intact_while_it_is_read() {
     let sim = Sim::new(15);
-    let log = home_with_a_segment(&sim);
+    let log = log_with_a_segment(&sim);
     let l = log.clone();
     let read = sim.block_on(NODE, |_| async move {
         l.synced(l.replicate(GROUP, bytes::Bytes::from_static(b"1"))?).await?;
@@ -594,7 +594,7 @@ fn deleted_segment_stays_intact_while_it_is_read() {
 #[test]
 fn trash_deletion_resumes_after_a_power_loss() {
     let sim = Sim::new(16);
-    let log = home_with_a_segment(&sim);
+    let log = log_with_a_segment(&sim);
     let l = log.clone();
     sim.block_on(NODE, |_| async move { l.synced(l.trim(GROUP, Offset(70))?).await }).unwrap().unwrap();
     sim.run_until(|| trash(&sim).first().is_some_and(|left| *left < 40_000), Duration::from_secs(10)).unwrap();
@@ -609,8 +609,8 @@ fn trash_deletion_resumes_after_a_power_loss() {
 #[test]
 fn appends_and_trims_continue_during_compaction() {
     let sim = Sim::new(13);
-    let log = home_in_compaction(&sim);
-    let settles = log.stats().settles;
+    let log = log_in_compaction(&sim);
+    let flushes = log.stats().flushes;
     let l = log.clone();
     let done = sim.block_on(NODE, |rt| async move {
         l.synced(l.trim(GROUP, Offset(100))?).await?;
@@ -624,7 +624,7 @@ fn appends_and_trims_continue_during_compaction() {
         l.read(GROUP, compacted.next, limits).await
     });
     let stats = log.stats();
-    assert!(stats.settles > settles && stats.compactions_overtaken == 1, "{stats:?}");
+    assert!(stats.flushes > flushes && stats.compactions_interrupted == 1, "{stats:?}");
     assert_eq!(done.unwrap().unwrap().next, Offset(700));
     assert!(!group_files(&sim).iter().any(|path| path.extension().is_some_and(|e| e == "tmp")));
     drop(log);
@@ -638,7 +638,7 @@ fn appends_and_trims_continue_during_compaction() {
 fn trashed_file_of_a_killed_process_is_intact_if_its_name_reappears() {
     for seed in 0..40 {
         let sim = Sim::new(seed);
-        let log = home_with_a_segment(&sim);
+        let log = log_with_a_segment(&sim);
         let whole = segments(&sim);
         let l = log.clone();
         sim.block_on(NODE, |_| async move { l.synced(l.trim(GROUP, Offset(70))?).await }).unwrap().unwrap();
@@ -660,5 +660,5 @@ fn trashed_file_of_a_killed_process_is_intact_if_its_name_reappears() {
 /// Segments of the group, with their lengths.
 fn segments(sim: &Sim) -> Vec<(PathBuf, u64)> {
     let files = sim.node(NODE).disk().files().into_iter();
-    files.filter(|(path, _)| path.extension().is_some_and(|e| e == "seg") && !path.starts_with(Path::new(HOME).join("trash"))).collect()
+    files.filter(|(path, _)| path.extension().is_some_and(|e| e == "seg") && !path.starts_with(Path::new(LOG_DIR).join("trash"))).collect()
 }

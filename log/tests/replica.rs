@@ -52,15 +52,15 @@ fn next_offset(entry: &Entry) -> Offset {
 
 /// All states that the journal may hold, in order, and the last synced LSN.
 #[derive(Default)]
-struct Book {
+struct History {
     states: RefCell<Vec<(Lsn, Model)>>,
     synced: Cell<Lsn>,
     committed: Cell<u64>,
     truncated: Cell<u64>,
-    settled: Cell<u64>,
+    flushes: Cell<u64>,
 }
 
-impl Book {
+impl History {
     fn now(&self) -> Model {
         self.states.borrow().last().unwrap().1.clone()
     }
@@ -76,11 +76,11 @@ fn config(sim: &Sim) -> LogConfig {
     LogConfig {
         journal_file_bytes: 4096 * (24 + 8 * sim.below(4)),
         journal_files_max: 3 + sim.below(4) as usize,
-        flush_bytes_max: 4096 * (2 + sim.below(4)) as usize,
+        commit_bytes_max: 4096 * (2 + sim.below(4)) as usize,
         unsynced_bytes_max: 64 << 10,
         tail_bytes_max: 256 << 10,
-        settle_bytes: (2 << 10) << sim.below(3),
-        settle_run_bytes_max: (4 << 10) << sim.below(3),
+        flush_threshold_bytes: (2 << 10) << sim.below(3),
+        flush_run_bytes_max: (4 << 10) << sim.below(3),
         compression_level: sim.below(2) as i32,
         trash_step_bytes: 8 << 10,
         disk_reserve_bytes: 0,
@@ -112,27 +112,27 @@ fn entry(model: &Model, index: u64, term: u64, kind: EntryKind, fill: usize) -> 
 }
 
 /// Drives the log as Raft would, until a crash or the last step.
-async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<(), LogError> {
+async fn run_workload(rt: SimRt, log: Log<SimRt>, history: Rc<History>, steps: u64) -> Result<(), LogError> {
     for _ in 0..steps {
-        log.wait_room().await;
-        let mut model = book.now();
+        log.wait_for_capacity().await;
+        let mut model = history.now();
         match rt.rand() % 10 {
             0..=4 => {
                 let term = model.hard.term.0.max(1);
                 let kind = if rt.rand().is_multiple_of(5) { EntryKind::Raft } else { EntryKind::Batch };
                 let new = entry(&model, model.last() + 1, term, kind, rt.rand() as usize % 3_000);
                 model.entries.push(new.clone());
-                tell(log.append_entry(GROUP, new, 0), |lsn| book.put(lsn, model))?;
+                if_accepted(log.append_entry(GROUP, new, 0), |lsn| history.put(lsn, model))?;
             }
             5 => {
                 // A new leader replaces uncommitted entries in a higher term.
-                let committed = book.committed.get().max(model.hard.commit.0);
+                let committed = history.committed.get().max(model.hard.commit.0);
                 if model.last() > committed {
                     let hard = HardState { term: Term(model.hard.term.0 + 1), vote: 0, ..model.hard };
                     model.hard = hard;
                     let next = model.clone();
-                    tell(log.set_hard_state(GROUP, hard), |lsn| book.put(lsn, next))?;
-                    if book.now().hard != hard {
+                    if_accepted(log.set_hard_state(GROUP, hard), |lsn| history.put(lsn, next))?;
+                    if history.now().hard != hard {
                         continue;
                     }
                     let index = committed + 1 + rt.rand() % (model.last() - committed);
@@ -144,13 +144,13 @@ async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<
                     match log.append_entry(GROUP, new, 0) {
                         // The truncation is a separate frame, and a crash may fall between the two.
                         Ok(lsn) => {
-                            book.put(Lsn(lsn.0 - 1), gone);
-                            book.put(lsn, model);
-                            book.truncated.set(book.truncated.get() + 1);
+                            history.put(Lsn(lsn.0 - 1), gone);
+                            history.put(lsn, model);
+                            history.truncated.set(history.truncated.get() + 1);
                         }
                         Err(LogError::Full { .. }) => {
                             if log.replica(GROUP).unwrap().last_index.0 < index {
-                                book.put(before.next(), gone);
+                                history.put(before.next(), gone);
                             }
                         }
                         Err(e) => return Err(e),
@@ -161,48 +161,48 @@ async fn live(rt: SimRt, log: Log<SimRt>, book: Rc<Book>, steps: u64) -> Result<
                 model.hard = HardState {
                     term: Term(model.hard.term.0 + rt.rand() % 2),
                     vote: 1 + rt.rand() % 3,
-                    commit: Index(book.committed.get()),
+                    commit: Index(history.committed.get()),
                 };
-                if model.hard.term == book.now().hard.term && book.now().hard.vote != 0 {
-                    model.hard.vote = book.now().hard.vote;
+                if model.hard.term == history.now().hard.term && history.now().hard.vote != 0 {
+                    model.hard.vote = history.now().hard.vote;
                 }
                 let hard = model.hard;
-                tell(log.set_hard_state(GROUP, hard), |lsn| book.put(lsn, model))?;
+                if_accepted(log.set_hard_state(GROUP, hard), |lsn| history.put(lsn, model))?;
             }
             7 => {
                 let members = Members { index: Index(model.last()), bytes: Bytes::from(format!("{}", rt.rand())) };
                 model.members = members.clone();
-                tell(log.set_members(GROUP, members), |lsn| book.put(lsn, model))?;
+                if_accepted(log.set_members(GROUP, members), |lsn| history.put(lsn, model))?;
             }
             8 => {
-                let to = book.committed.get() + rt.rand() % (model.last() - book.committed.get() + 1);
+                let to = history.committed.get() + rt.rand() % (model.last() - history.committed.get() + 1);
                 // This test commits only entries that are synced locally.
-                log.synced(book.last()).await?;
-                book.synced.set(log.synced_lsn());
-                book.committed.set(to);
+                log.synced(history.last()).await?;
+                history.synced.set(log.synced_lsn());
+                history.committed.set(to);
                 log.commit(GROUP, Index(to));
-                check(&log, &book.now(), &log.replica(GROUP).unwrap());
+                check(&log, &history.now(), &log.replica(GROUP).unwrap());
             }
             _ => {
-                log.synced(book.last()).await?;
-                book.synced.set(log.synced_lsn());
+                log.synced(history.last()).await?;
+                history.synced.set(log.synced_lsn());
                 rt.sleep(Duration::from_micros(rt.rand() % 3_000)).await;
             }
         }
         let other = entry(&Model::default(), 1, 1, EntryKind::Batch, 900);
         let header = Header::parse(&other.payload).unwrap();
-        if rt.rand().is_multiple_of(2) && log.room() {
+        if rt.rand().is_multiple_of(2) && log.has_capacity() {
             let plain = Header { producer_id: -1, ..header };
             let _ = log.append(OTHER, other.payload.to_vec().as_slice().into(), &plain, 0);
         }
         log.check();
-        book.settled.set(book.settled.get().max(log.stats().settles));
+        history.flushes.set(history.flushes.get().max(log.stats().flushes));
     }
     Ok(())
 }
 
 /// Calls `then` if the write was accepted; ignores a full log.
-fn tell(put: Result<Lsn, LogError>, then: impl FnOnce(Lsn)) -> Result<(), LogError> {
+fn if_accepted(put: Result<Lsn, LogError>, then: impl FnOnce(Lsn)) -> Result<(), LogError> {
     match put {
         Ok(lsn) => then(lsn),
         Err(LogError::Full { .. }) => {}
@@ -228,11 +228,11 @@ fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
     batches.drain(..gap);
     transactions::check(log, GROUP, &model.entries);
     for batch in batches.iter().rev().take(5) {
-        assert_eq!(log.produced(GROUP, batch, 0).unwrap(), Some(Offset(batch.base_offset)));
+        assert_eq!(log.find_duplicate(GROUP, batch, 0).unwrap(), Some(Offset(batch.base_offset)));
     }
     if let Some(last) = batches.last() {
         let next = Header { base_sequence: i32::try_from(last.next_offset()).unwrap(), ..*last };
-        assert_eq!(log.produced(GROUP, &next, 0).unwrap(), None, "the next sequence is not a duplicate");
+        assert_eq!(log.find_duplicate(GROUP, &next, 0).unwrap(), None, "the next sequence is not a duplicate");
     }
     if let Some(first) = found.committed.0.checked_add(1).filter(|first| *first <= model.last()) {
         let rest = log.entries_in_memory(GROUP, Index(first), found.last_index, usize::MAX).expect("what is not committed is in memory");
@@ -287,9 +287,9 @@ async fn check_ends(log: &Log<SimRt>, model: &Model, committed: u64) {
 }
 
 /// Returns the position in the history of the recovered state.
-fn find(book: &Book, log: &Log<SimRt>) -> usize {
+fn find(history: &History, log: &Log<SimRt>) -> usize {
     let found = log.replica(GROUP).expect("the group was synced");
-    let states = book.states.borrow();
+    let states = history.states.borrow();
     let fits = |model: &Model| {
         found.hard == model.hard
             && found.members == model.members
@@ -297,7 +297,7 @@ fn find(book: &Book, log: &Log<SimRt>) -> usize {
             && model.entries.iter().all(|e| log.term_of(GROUP, e.index) == Some(e.term))
     };
     let at = states.iter().rposition(|(_, model)| fits(model)).unwrap_or_else(|| panic!("recovered state {found:?} never existed"));
-    let must = states.iter().rposition(|(lsn, _)| *lsn <= book.synced.get()).unwrap();
+    let must = states.iter().rposition(|(lsn, _)| *lsn <= history.synced.get()).unwrap();
     assert!(at >= must || fits(&states[must].1), "synced up to state {must}, found state {at}");
     at
 }
@@ -307,7 +307,7 @@ fn create(log: &Log<SimRt>, kept: GroupConfig, members: Bytes, first: Model) -> 
 }
 
 /// Creates an unreplicated group, appends some entries and converts it to a replica.
-fn grow_alone(sim: &Sim, log: &Log<SimRt>, kept: GroupConfig, mut model: Model, book: &Book) -> (Lsn, Model) {
+fn create_from_unreplicated(sim: &Sim, log: &Log<SimRt>, kept: GroupConfig, mut model: Model, history: &History) -> (Lsn, Model) {
     log.create_group(GROUP, kept).unwrap();
     for index in 1..=sim.below(30) {
         let new = entry(&model, index, 1, EntryKind::Batch, 5 * sim.below(180) as usize);
@@ -316,7 +316,7 @@ fn grow_alone(sim: &Sim, log: &Log<SimRt>, kept: GroupConfig, mut model: Model, 
         assert!(matches!(put, millpond_log::Appended::New { base_offset, .. } if base_offset == new.base_offset));
         model.entries.push(new);
         model.hard = HardState { term: Term(1), vote: 0, commit: Index(index) };
-        book.committed.set(index);
+        history.committed.set(index);
     }
     let lsn = log.replicate(GROUP, model.members.bytes.clone()).unwrap();
     let refused = log.replicate(GROUP, Bytes::new());
@@ -327,31 +327,31 @@ fn grow_alone(sim: &Sim, log: &Log<SimRt>, kept: GroupConfig, mut model: Model, 
 
 fn run(seed: u64) -> (u64, u64, u64) {
     let sim = Sim::new(SimConfig { seed, faults: FaultPlan::survivable() });
-    let (config, home) = (config(&sim), PathBuf::from("/data/core-00"));
-    let book = Rc::new(Book::default());
+    let (config, log_dir) = (config(&sim), PathBuf::from("/data/core-00"));
+    let history = Rc::new(History::default());
     let members = Bytes::from_static(b"1 2 3");
     let first = Model { members: Members { index: Index(0), bytes: members.clone() }, ..Model::default() };
-    let (log, _) = sim.block_on(NODE, |rt| Log::open(rt, home.clone(), config.clone())).unwrap().unwrap();
+    let (log, _) = sim.block_on(NODE, |rt| Log::open(rt, log_dir.clone(), config.clone())).unwrap().unwrap();
     let kept = GroupConfig { retention_ms: None, producer_expiry_ms: u64::MAX, ..GroupConfig::default() };
     log.create_group(OTHER, kept.clone()).unwrap();
-    let first = if sim.below(3) == 0 { grow_alone(&sim, &log, kept, first, &book) } else { create(&log, kept, members, first) };
+    let first = if sim.below(3) == 0 { create_from_unreplicated(&sim, &log, kept, first, &history) } else { create(&log, kept, members, first) };
     let (made, first) = first;
     sim.block_on(NODE, |_| async move { log.synced(made).await.map(|()| log) }).unwrap().map(|log| log.check()).unwrap();
-    book.put(Lsn(0), first);
+    history.put(Lsn(0), first);
     for _ in 0..3 + sim.below(4) {
         sim.crash(NODE);
         sim.restart(NODE);
-        let opened = sim.block_on(NODE, |rt| Log::open(rt, home.clone(), config.clone())).unwrap();
+        let opened = sim.block_on(NODE, |rt| Log::open(rt, log_dir.clone(), config.clone())).unwrap();
         let (log, _) = opened.unwrap_or_else(|e| panic!("open failed: {e}"));
         log.check();
-        let at = find(&book, &log);
-        let model = book.states.borrow()[at].1.clone();
+        let at = find(&history, &log);
+        let model = history.states.borrow()[at].1.clone();
         let found = log.replica(GROUP).unwrap();
-        assert!(found.committed >= model.hard.commit && found.committed.0 <= book.committed.get(), "{found:?}, {:?}", book.committed);
+        assert!(found.committed >= model.hard.commit && found.committed.0 <= history.committed.get(), "{found:?}, {:?}", history.committed);
         check(&log, &model, &found);
         // Apply the leader's commit index, which makes all committed entries readable.
-        assert!(book.committed.get() <= model.last(), "committed entries are gone");
-        log.commit(GROUP, Index(book.committed.get()));
+        assert!(history.committed.get() <= model.last(), "committed entries are gone");
+        log.commit(GROUP, Index(history.committed.get()));
         let batches =
             |entries: &[Entry]| entries.iter().filter(|e| e.kind == EntryKind::Batch).map(|e| e.payload.clone()).collect::<Vec<_>>();
         let seen = sim
@@ -360,29 +360,29 @@ fn run(seed: u64) -> (u64, u64, u64) {
                 async move { read(&log).await }
             })
             .unwrap();
-        assert!(seen == batches(&model.entries[..book.committed.get() as usize]), "the readable batches differ from the committed ones");
+        assert!(seen == batches(&model.entries[..history.committed.get() as usize]), "the readable batches differ from the committed ones");
         let (again, upto, bytes_max) = (log.clone(), model.last(), 1 + sim.below(10_000) as usize);
         let entries = sim.block_on(NODE, |_| async move { read_by_index(&again, upto, bytes_max).await }).unwrap();
         assert!(entries == model.entries, "entries read by index differ from the model");
-        let (again, whole, committed) = (log.clone(), model.clone(), book.committed.get());
+        let (again, whole, committed) = (log.clone(), model.clone(), history.committed.get());
         sim.block_on(NODE, |_| async move { check_ends(&again, &whole, committed).await }).unwrap();
         // From here on everything that was recovered is on stable media.
-        *book.states.borrow_mut() = vec![(Lsn(0), model)];
-        book.synced.set(Lsn(0));
+        *history.states.borrow_mut() = vec![(Lsn(0), model)];
+        history.synced.set(Lsn(0));
         let (steps, polls) = (20 + sim.below(200), 1 + sim.below(4_000));
         if sim.below(4) > 0 {
             let now = sim.node(NODE).polls();
             sim.crash_at_poll(NODE, now + polls);
         }
-        let (again, book) = (log.clone(), Rc::clone(&book));
+        let (again, history) = (log.clone(), Rc::clone(&history));
         drop(log);
-        match sim.block_on(NODE, |rt| live(rt, again, book, steps)) {
+        match sim.block_on(NODE, |rt| run_workload(rt, again, history, steps)) {
             Ok(lived) => lived.unwrap(),
             Err(_) if sim.halted(NODE).is_none() => {}
             Err(stopped) => panic!("{stopped}: {:?}", sim.halted(NODE)),
         }
     }
-    (book.truncated.get(), book.settled.get(), book.committed.get())
+    (history.truncated.get(), history.flushes.get(), history.committed.get())
 }
 
 /// Five entries stay uncommitted while another group writes ten times the journal's capacity.
@@ -390,8 +390,8 @@ fn run(seed: u64) -> (u64, u64, u64) {
 fn uncommitted_entries_do_not_pin_the_journal() {
     let sim = Sim::new(3);
     let config = LogConfig { journal_files_max: 4, tail_bytes_max: 1 << 20, ..config(&sim) };
-    let (home, bytes) = (PathBuf::from("/data/core-00"), 10 * config.journal_file_bytes * config.journal_files_max as u64);
-    let open = |rt: SimRt| Log::open(rt, home.clone(), config.clone());
+    let (log_dir, bytes) = (PathBuf::from("/data/core-00"), 10 * config.journal_file_bytes * config.journal_files_max as u64);
+    let open = |rt: SimRt| Log::open(rt, log_dir.clone(), config.clone());
     let (log, _) = sim.block_on(NODE, open).unwrap().unwrap();
     let kept = GroupConfig { retention_ms: None, ..GroupConfig::default() };
     let members = Members { index: Index(0), bytes: Bytes::from_static(b"1 2 3") };
@@ -407,7 +407,7 @@ fn uncommitted_entries_do_not_pin_the_journal() {
     let header = Header { producer_id: -1, ..Header::parse(&other).unwrap() };
     let flood = |log: Log<SimRt>, other: Bytes| async move {
         for _ in 0..bytes / other.len() as u64 {
-            log.wait_room().await;
+            log.wait_for_capacity().await;
             let done = log.append(OTHER, other.to_vec().as_slice().into(), &header, 0).unwrap();
             if let millpond_log::Appended::New { lsn, .. } = done {
                 log.synced(lsn).await.unwrap();
@@ -417,7 +417,7 @@ fn uncommitted_entries_do_not_pin_the_journal() {
     };
     let log = sim.block_on(NODE, |_| flood(log, other.clone())).unwrap();
     let stats = log.stats();
-    assert!(stats.carried > 0 && stats.carried <= stats.files_recycled, "at most one rewrite per recycled file: {stats:?}");
+    assert!(stats.uncommitted_rewrites > 0 && stats.uncommitted_rewrites <= stats.files_recycled, "at most one rewrite per recycled file: {stats:?}");
     check(&log, &model, &log.replica(GROUP).unwrap());
     log.check();
     drop(log);
@@ -435,11 +435,11 @@ fn uncommitted_entries_do_not_pin_the_journal() {
 fn recovery_restores_all_synced_state() {
     let env = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let (first, seeds) = env("SEED").map_or((0, env("SEEDS").unwrap_or(300)), |seed| (seed, 1));
-    let (mut truncated, mut settled, mut committed) = (0, 0, 0);
+    let (mut truncated, mut flushes, mut committed) = (0, 0, 0);
     for seed in first..first + seeds {
         let (t, s, c) = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}: SEED={seed} runs it again"));
-        (truncated, settled, committed) = (truncated + t, settled + s, committed + c);
+        (truncated, flushes, committed) = (truncated + t, flushes + s, committed + c);
     }
-    println!("{seeds} seeds: {truncated} truncations, {settled} flush runs, {committed} entries committed");
-    assert!(seeds < 100 || (truncated > seeds && settled > seeds && committed > 10 * seeds), "{truncated}, {settled}, {committed}");
+    println!("{seeds} seeds: {truncated} truncations, {flushes} flush runs, {committed} entries committed");
+    assert!(seeds < 100 || (truncated > seeds && flushes > seeds && committed > 10 * seeds), "{truncated}, {flushes}, {committed}");
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_log::{Entry, EntryKind, GroupConfig, HardState, Log, LogConfig, LogError, Manifest, Members, ReadLimits, Received, Snapshot};
 use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Rt, Share, Term,
+    GroupId, Index, NodeId, Offset, Rt, SchedulingClass, Term,
     sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use std::{
@@ -27,17 +27,17 @@ const TARGET: NodeId = NodeId(2);
 const GROUP: GroupId = GroupId(9);
 /// A second group on the target whose traffic rolls and recycles journal files.
 const OTHER: GroupId = GroupId(10);
-const HOME: &str = "/data/core-00";
+const LOG_DIR: &str = "/data/core-00";
 
 fn config(sim: &Sim) -> LogConfig {
     LogConfig {
         journal_file_bytes: 4096 * (24 + 8 * sim.below(4)),
         journal_files_max: 3 + sim.below(4) as usize,
-        flush_bytes_max: 4096 * (2 + sim.below(4)) as usize,
+        commit_bytes_max: 4096 * (2 + sim.below(4)) as usize,
         unsynced_bytes_max: 64 << 10,
         tail_bytes_max: 256 << 10,
-        settle_bytes: (2 << 10) << sim.below(3),
-        settle_run_bytes_max: (4 << 10) << sim.below(3),
+        flush_threshold_bytes: (2 << 10) << sim.below(3),
+        flush_run_bytes_max: (4 << 10) << sim.below(3),
         compression_level: sim.below(2) as i32,
         trash_step_bytes: 8 << 10,
         disk_reserve_bytes: 0,
@@ -50,11 +50,11 @@ fn config(sim: &Sim) -> LogConfig {
 
 /// The agreed log of all replicas so far.
 #[derive(Default)]
-struct Truth {
+struct ReferenceLog {
     entries: Vec<Entry>,
 }
 
-impl Truth {
+impl ReferenceLog {
     fn end(&self) -> Offset {
         self.entries.last().map_or(Offset(0), next_offset)
     }
@@ -110,7 +110,7 @@ async fn read(log: &Log<SimRt>, end: Offset) -> BTreeMap<u64, Bytes> {
 /// Appends an entry, waiting for capacity.
 async fn put(rt: &SimRt, log: &Log<SimRt>, entry: Entry) -> Result<(), LogError> {
     loop {
-        log.wait_room().await;
+        log.wait_for_capacity().await;
         match log.append_entry(GROUP, entry.clone(), 0) {
             Ok(_) => return Ok(()),
             Err(LogError::Full { .. }) => rt.sleep(Duration::from_millis(1)).await,
@@ -119,7 +119,7 @@ async fn put(rt: &SimRt, log: &Log<SimRt>, entry: Entry) -> Result<(), LogError>
     }
 }
 
-async fn last(rt: &SimRt, log: &Log<SimRt>, hard: HardState) -> Result<(), LogError> {
+async fn persist_hard_state(rt: &SimRt, log: &Log<SimRt>, hard: HardState) -> Result<(), LogError> {
     loop {
         match log.set_hard_state(GROUP, hard) {
             Ok(lsn) => return log.synced(lsn).await,
@@ -141,28 +141,28 @@ struct Sent {
 }
 
 /// Appends, commits and trims on the source, then takes a snapshot and reads it during further trims.
-async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usize) -> Sent {
-    let term = 1 + rt.rand() % 3 + truth.borrow().entries.last().map_or(0, |e| e.term.0);
-    let settled = log.replica(GROUP).unwrap();
-    last(&rt, &log, HardState { term: Term(term), vote: 1, commit: settled.committed }).await.unwrap();
+async fn advance_source(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>>, piece: usize) -> Sent {
+    let term = 1 + rt.rand() % 3 + reference.borrow().entries.last().map_or(0, |e| e.term.0);
+    let initial = log.replica(GROUP).unwrap();
+    persist_hard_state(&rt, &log, HardState { term: Term(term), vote: 1, commit: initial.committed }).await.unwrap();
     for _ in 0..10 + rt.rand() % 100 {
         let kind = if rt.rand().is_multiple_of(5) { EntryKind::Raft } else { EntryKind::Batch };
-        if !log.room() {
+        if !log.has_capacity() {
             // Only committing can free capacity.
             log.commit(GROUP, log.replica(GROUP).unwrap().last_index);
         }
-        let new = truth.borrow_mut().grow(term, kind, rt.rand() as usize % 3_000);
+        let new = reference.borrow_mut().grow(term, kind, rt.rand() as usize % 3_000);
         put(&rt, &log, new.clone()).await.unwrap();
         if rt.rand().is_multiple_of(3) {
             log.commit(GROUP, Index(new.index.0 - rt.rand() % 2));
             rt.sleep(Duration::from_micros(rt.rand() % 2_000)).await;
         }
     }
-    let committed = Index(truth.borrow().entries.len() as u64);
+    let committed = Index(reference.borrow().entries.len() as u64);
     log.commit(GROUP, committed);
     log.set_members(GROUP, Members { index: committed, bytes: Bytes::from(format!("members of {committed}")) }).unwrap();
     // Add entries that are never committed.
-    let end = truth.borrow().end();
+    let end = reference.borrow().end();
     let mut at = end;
     for n in 1..=rt.rand() % 6 {
         let new = entry(committed.0 + n, at, term, EntryKind::Batch, rt.rand() as usize % 900);
@@ -202,18 +202,18 @@ async fn go_on(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, piece: usi
         files.push(bytes);
     }
     // Replace the uncommitted entries, as a new leader would.
-    let next = truth.borrow_mut().grow(term + 1, EntryKind::Raft, 0);
-    last(&rt, &log, HardState { term: Term(term + 1), vote: 1, commit: committed }).await.unwrap();
+    let next = reference.borrow_mut().grow(term + 1, EntryKind::Raft, 0);
+    persist_hard_state(&rt, &log, HardState { term: Term(term + 1), vote: 1, commit: committed }).await.unwrap();
     put(&rt, &log, next).await.unwrap();
     let manifest = Manifest::decode(snapshot.manifest_bytes()).expect("what was encoded");
     assert_eq!(&manifest, &snapshot.manifest);
-    let entries = truth.borrow().entries[..manifest.index.0 as usize].to_vec();
+    let entries = reference.borrow().entries[..manifest.index.0 as usize].to_vec();
     Sent { manifest, entries, files, seen, compacts: log.config(GROUP).unwrap().compact }
 }
 
 /// Expected state of the target.
 #[derive(Default)]
-struct Book {
+struct Expected {
     /// Entries and hard state before the snapshot. Some entries diverge from the reference log.
     old: RefCell<(Vec<Entry>, HardState)>,
     /// Whether the install was reported as synced.
@@ -237,16 +237,16 @@ async fn receive(log: &Log<SimRt>, sent: &Sent, piece: usize) -> Result<Received
 }
 
 /// Runs one incarnation of the target: checks the recovered state and installs the snapshot if needed.
-async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth: Rc<RefCell<Truth>>, piece: usize) -> Result<(), LogError> {
+async fn run_target(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, expected: Rc<Expected>, reference: Rc<RefCell<ReferenceLog>>, piece: usize) -> Result<(), LogError> {
     let m = &sent.manifest;
     let found = log.replica(GROUP).expect("the group was synced");
     let is_new = found.last_index >= m.index && found.committed >= m.index;
-    assert!(is_new || !book.installed.get(), "a synced install was lost");
+    assert!(is_new || !expected.installed.get(), "a synced install was lost");
     check_names(&rt).await;
-    watch(&rt, &log, &sent, &book);
+    watch(&rt, &log, &sent, &expected);
     if !is_new {
-        book.found_old.set(book.found_old.get() + 1);
-        check_old(&log, &book);
+        expected.found_old.set(expected.found_old.get() + 1);
+        check_old(&log, &expected);
         let received = receive(&log, &sent, piece).await?;
         // Others append meanwhile.
         flood(&rt, &log).await;
@@ -263,7 +263,7 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
             }
         };
         log.check();
-        let (_, hard) = book.old.borrow().clone();
+        let (_, hard) = expected.old.borrow().clone();
         let now = log.replica(GROUP).unwrap();
         assert_eq!((now.last_index, now.committed, now.last_term), (m.index, m.index, m.term));
         let kept = if hard.term >= m.term { (hard.term, hard.vote) } else { (m.term, 0) };
@@ -273,33 +273,33 @@ async fn live(rt: SimRt, log: Log<SimRt>, sent: Rc<Sent>, book: Rc<Book>, truth:
             let _ = log.set_members(GROUP, Members { index: m.index, bytes: Bytes::from_static(b"mine") });
         }
         log.synced(lsn).await?;
-        book.installed.set(true);
-        book.installs.set(book.installs.get() + 1);
+        expected.installed.set(true);
+        expected.installs.set(expected.installs.get() + 1);
         assert_eq!(log.state(GROUP).unwrap().high_watermark, m.next_offset, "the whole snapshot is readable once synced");
     }
     check_new(&log, &sent).await;
     // Continue replicating the leader's entries.
-    let more: Vec<Entry> = truth.borrow().entries.iter().filter(|e| e.index > log.replica(GROUP).unwrap().last_index).cloned().collect();
+    let more: Vec<Entry> = reference.borrow().entries.iter().filter(|e| e.index > log.replica(GROUP).unwrap().last_index).cloned().collect();
     for entry in more {
         let hard = HardState { term: entry.term.max(log.replica(GROUP).unwrap().hard.term), vote: 0, ..log.replica(GROUP).unwrap().hard };
         if hard.term > log.replica(GROUP).unwrap().hard.term {
-            last(&rt, &log, hard).await?;
+            persist_hard_state(&rt, &log, hard).await?;
         }
         put(&rt, &log, entry.clone()).await?;
         log.commit(GROUP, entry.index);
         let hard = HardState { commit: entry.index, ..log.replica(GROUP).unwrap().hard };
-        last(&rt, &log, hard).await?;
+        persist_hard_state(&rt, &log, hard).await?;
         flood(&rt, &log).await;
     }
     log.check();
     check_new(&log, &sent).await;
-    book.done.set(true);
+    expected.done.set(true);
     Ok(())
 }
 
 /// Asserts that startup leaves at most one directory per group.
 async fn check_names(rt: &SimRt) {
-    let names = rt.list(Path::new(HOME).join("groups").as_path()).await.unwrap();
+    let names = rt.list(Path::new(LOG_DIR).join("groups").as_path()).await.unwrap();
     for group in [GROUP, OTHER] {
         let of = |name: &&String| name.split('.').next() == Some(&group.0.to_string());
         assert!(names.iter().filter(of).count() <= 1, "{names:?}");
@@ -307,24 +307,24 @@ async fn check_names(rt: &SimRt) {
 }
 
 /// Continuously checks that the high watermark never decreases and that reads match the source.
-fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, book: &Rc<Book>) {
-    book.seen.set(log.state(GROUP).unwrap().high_watermark);
-    let told = Rc::clone(book);
+fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, expected: &Rc<Expected>) {
+    expected.seen.set(log.state(GROUP).unwrap().high_watermark);
+    let observer = Rc::clone(expected);
     log.on_advance(move |advances| {
         for advance in advances.iter().filter(|a| a.group == GROUP) {
-            assert!(advance.high_watermark >= told.seen.get(), "the reported high watermark decreased");
-            told.seen.set(advance.high_watermark);
+            assert!(advance.high_watermark >= observer.seen.get(), "the reported high watermark decreased");
+            observer.seen.set(advance.high_watermark);
         }
     });
-    let (door, log, sent, book) = (rt.clone(), log.clone(), Rc::clone(sent), Rc::clone(book));
-    rt.spawn("reader", Share::Serve, async move {
+    let (task_rt, log, sent, expected) = (rt.clone(), log.clone(), Rc::clone(sent), Rc::clone(expected));
+    rt.spawn("reader", SchedulingClass::Serve, async move {
         loop {
-            let (before, state) = (book.seen.get(), log.state(GROUP).unwrap());
+            let (before, state) = (expected.seen.get(), log.state(GROUP).unwrap());
             assert!(
                 state.high_watermark >= before.max(state.start_offset).min(sent.manifest.next_offset),
                 "the high watermark decreased: {state:?}"
             );
-            let from = state.start_offset.0 + door.rand() % (state.high_watermark.0 - state.start_offset.0 + 1);
+            let from = state.start_offset.0 + task_rt.rand() % (state.high_watermark.0 - state.start_offset.0 + 1);
             let limits = ReadLimits { bytes_max: 4 << 10, end: state.high_watermark };
             if let Ok(out) = log.read(GROUP, Offset(from), limits).await {
                 for batch in out.batches {
@@ -337,13 +337,13 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, book: &Rc<Book>) {
                     }
                 }
             }
-            door.sleep(Duration::from_micros(door.rand() % 3_000)).await;
+            task_rt.sleep(Duration::from_micros(task_rt.rand() % 3_000)).await;
         }
     });
 }
 
-fn check_old(log: &Log<SimRt>, book: &Book) {
-    let (entries, hard) = book.old.borrow().clone();
+fn check_old(log: &Log<SimRt>, expected: &Expected) {
+    let (entries, hard) = expected.old.borrow().clone();
     let found = log.replica(GROUP).unwrap();
     assert_eq!((found.hard, found.last_index.0), (hard, entries.len() as u64));
     for entry in &entries {
@@ -386,10 +386,10 @@ async fn check_new(log: &Log<SimRt>, sent: &Sent) {
             if next.is_some_and(|next: u64| batch.next_offset() != next) {
                 break;
             }
-            assert_eq!(log.produced(GROUP, &batch, 0).unwrap(), Some(Offset(batch.base_offset)));
+            assert_eq!(log.find_duplicate(GROUP, &batch, 0).unwrap(), Some(Offset(batch.base_offset)));
             if next.is_none() {
                 let follows = Header { base_sequence: i32::try_from(batch.next_offset()).unwrap(), producer_id: 1, ..any_header() };
-                assert_eq!(log.produced(GROUP, &follows, 0).unwrap(), None, "the next sequence is not a duplicate");
+                assert_eq!(log.find_duplicate(GROUP, &follows, 0).unwrap(), None, "the next sequence is not a duplicate");
             }
             next = Some(batch.base_offset);
         }
@@ -416,7 +416,7 @@ fn any_header() -> Header {
 /// Fills the other group's log for a while, so that journal files are used again.
 async fn flood(rt: &SimRt, log: &Log<SimRt>) {
     for _ in 0..rt.rand() % 6 {
-        log.wait_room().await;
+        log.wait_for_capacity().await;
         let other = entry(1, Offset(0), 1, EntryKind::Batch, 900);
         let plain = Header { producer_id: -1, ..Header::parse(&other.payload).unwrap() };
         let _ = log.append(OTHER, other.payload.to_vec().as_slice().into(), &plain, 0);
@@ -424,16 +424,16 @@ async fn flood(rt: &SimRt, log: &Log<SimRt>) {
 }
 
 /// Gives the target a prefix of the log and some divergent entries.
-async fn prepare(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, book: Rc<Book>) {
+async fn prepare(rt: SimRt, log: Log<SimRt>, reference: Rc<RefCell<ReferenceLog>>, expected: Rc<Expected>) {
     let found = log.replica(GROUP).unwrap();
     let have = found.last_index.0 as usize;
-    let known = truth.borrow().entries[have..].to_vec();
+    let known = reference.borrow().entries[have..].to_vec();
     let upto = have + rt.rand() as usize % (known.len() + 1) / 2;
     let mut term = found.hard.term.max(Term(1));
     for entry in &known[..upto - have] {
         if entry.term > term {
             term = entry.term;
-            last(&rt, &log, HardState { term, vote: 0, ..log.replica(GROUP).unwrap().hard }).await.unwrap();
+            persist_hard_state(&rt, &log, HardState { term, vote: 0, ..log.replica(GROUP).unwrap().hard }).await.unwrap();
         }
         put(&rt, &log, entry.clone()).await.unwrap();
     }
@@ -455,21 +455,21 @@ async fn prepare(rt: SimRt, log: Log<SimRt>, truth: Rc<RefCell<Truth>>, book: Rc
     let before = log.replica(GROUP).unwrap();
     let term = Term(before.hard.term.0.max(1) + rt.rand() % 12);
     let vote = if term == before.hard.term && before.hard.vote != 0 { before.hard.vote } else { 1 + rt.rand() % 3 };
-    last(&rt, &log, HardState { term, vote, commit: Index(committed) }).await.unwrap();
+    persist_hard_state(&rt, &log, HardState { term, vote, commit: Index(committed) }).await.unwrap();
     let found = log.replica(GROUP).unwrap();
-    let mut entries = truth.borrow().entries[..upto].to_vec();
+    let mut entries = reference.borrow().entries[..upto].to_vec();
     let mut at = entries.last().map_or(Offset(0), next_offset);
     for index in upto as u64 + 1..=found.last_index.0 {
         let own = log.entries_in_memory(GROUP, Index(index), Index(index), 1).unwrap().remove(0);
         at = at.max(next_offset(&own));
         entries.push(own);
     }
-    *book.old.borrow_mut() = (entries, found.hard);
+    *expected.old.borrow_mut() = (entries, found.hard);
     log.check();
 }
 
 fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
-    let opened = sim.block_on(node, |rt| Log::open(rt, PathBuf::from(HOME), config.clone())).unwrap();
+    let opened = sim.block_on(node, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config.clone())).unwrap();
     let (log, _) = opened.unwrap_or_else(|e| panic!("open failed: {e}"));
     log.check();
     log
@@ -479,8 +479,8 @@ fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
 fn run(seed: u64) -> (u64, u64, u64) {
     let sim = Sim::new(SimConfig { seed, faults: FaultPlan::survivable() });
     // Both nodes need extra journal files to rewrite their uncommitted entries.
-    let with_room = |own: LogConfig, files: usize| LogConfig { journal_files_max: own.journal_files_max.max(files), ..own };
-    let configs = (with_room(config(&sim), 8), with_room(config(&sim), 5));
+    let with_files = |own: LogConfig, files: usize| LogConfig { journal_files_max: own.journal_files_max.max(files), ..own };
+    let configs = (with_files(config(&sim), 8), with_files(config(&sim), 5));
     let kept = GroupConfig {
         retention_ms: None,
         producer_expiry_ms: u64::MAX,
@@ -495,33 +495,33 @@ fn run(seed: u64) -> (u64, u64, u64) {
     target.create_replica(GROUP, own.clone(), Bytes::from_static(b"mine")).unwrap();
     let made = target.create_group(OTHER, own).unwrap();
     sim.block_on(TARGET, |_| async move { target.synced(made).await }).unwrap().unwrap();
-    let (truth, book) = (Rc::new(RefCell::new(Truth::default())), Rc::new(Book::default()));
-    let (log, known) = (source.clone(), Rc::clone(&truth));
-    sim.block_on(SOURCE, |rt| go_on(rt, log, known, 4096)).unwrap();
+    let (reference, expected) = (Rc::new(RefCell::new(ReferenceLog::default())), Rc::new(Expected::default()));
+    let (log, known) = (source.clone(), Rc::clone(&reference));
+    sim.block_on(SOURCE, |rt| advance_source(rt, log, known, 4096)).unwrap();
     let mut files = 0;
     for _ in 0..1 + sim.below(3) {
         let piece = 4096 << sim.below(5);
         sim.crash(TARGET);
         sim.restart(TARGET);
-        let (log, known, old) = (open(&sim, TARGET, &configs.1), Rc::clone(&truth), Rc::clone(&book));
+        let (log, known, old) = (open(&sim, TARGET, &configs.1), Rc::clone(&reference), Rc::clone(&expected));
         sim.block_on(TARGET, |rt| prepare(rt, log, known, old)).unwrap();
-        let (log, known) = (source.clone(), Rc::clone(&truth));
-        let sent = Rc::new(sim.block_on(SOURCE, |rt| go_on(rt, log, known, piece)).unwrap());
+        let (log, known) = (source.clone(), Rc::clone(&reference));
+        let sent = Rc::new(sim.block_on(SOURCE, |rt| advance_source(rt, log, known, piece)).unwrap());
         files += sent.files.len() as u64;
-        book.installed.set(false);
-        book.done.set(false);
-        let mut lives = 0;
-        while !book.done.get() {
+        expected.installed.set(false);
+        expected.done.set(false);
+        let mut incarnation = 0;
+        while !expected.done.get() {
             sim.crash(TARGET);
             sim.restart(TARGET);
             let log = open(&sim, TARGET, &configs.1);
-            if lives < 6 {
+            if incarnation < 6 {
                 let now = sim.node(TARGET).polls();
                 sim.crash_at_poll(TARGET, now + 1 + sim.below(3_000 >> sim.below(5)));
             }
-            lives += 1;
-            let (sent, book, truth) = (Rc::clone(&sent), Rc::clone(&book), Rc::clone(&truth));
-            match sim.block_on(TARGET, |rt| live(rt, log, sent, book, truth, piece)) {
+            incarnation += 1;
+            let (sent, expected, reference) = (Rc::clone(&sent), Rc::clone(&expected), Rc::clone(&reference));
+            match sim.block_on(TARGET, |rt| run_target(rt, log, sent, expected, reference, piece)) {
                 Ok(lived) => lived.unwrap(),
                 Err(_) if sim.halted(TARGET).is_none() => {}
                 Err(stopped) => panic!("{stopped}: {:?}", sim.halted(TARGET)),
@@ -530,7 +530,7 @@ fn run(seed: u64) -> (u64, u64, u64) {
         }
         source.check();
     }
-    (book.installs.get(), book.found_old.get(), files)
+    (expected.installs.get(), expected.found_old.get(), files)
 }
 
 #[test]
@@ -554,17 +554,17 @@ fn entry_committed_during_a_trim_is_kept() {
     let log = open(&sim, SOURCE, &config);
     let task = async move {
         log.create_replica(GROUP, GroupConfig::default(), Bytes::from_static(b"1 2 3")).unwrap();
-        let mut truth = Truth::default();
-        log.append_entry(GROUP, truth.grow(1, EntryKind::Batch, 100), 0).unwrap();
-        let lsn = log.append_entry(GROUP, truth.grow(1, EntryKind::Raft, 0), 0).unwrap();
+        let mut reference = ReferenceLog::default();
+        log.append_entry(GROUP, reference.grow(1, EntryKind::Batch, 100), 0).unwrap();
+        let lsn = log.append_entry(GROUP, reference.grow(1, EntryKind::Raft, 0), 0).unwrap();
         log.synced(lsn).await.unwrap();
         log.commit(GROUP, Index(1));
-        let trimmed = log.trim(GROUP, truth.end()).unwrap();
+        let trimmed = log.trim(GROUP, reference.end()).unwrap();
         log.commit(GROUP, Index(2));
         log.synced(trimmed).await.unwrap();
         log.check();
         let snapshot = log.take_snapshot(GROUP).await.unwrap().expect("everything is flushed");
-        assert_eq!((snapshot.manifest.index, snapshot.manifest.start_offset), (Index(2), truth.end()));
+        assert_eq!((snapshot.manifest.index, snapshot.manifest.start_offset), (Index(2), reference.end()));
         let lsn = log.set_hard_state(GROUP, HardState { term: Term(1), vote: 1, commit: Index(2) }).unwrap();
         log.synced(lsn).await.unwrap();
     };

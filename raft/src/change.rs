@@ -59,7 +59,7 @@ pub(crate) fn decode(entry: &Entry) -> Result<(ConfChangeV2, Vec<(RaftId, NodeId
     let mut r = Reader::new(&change.context);
     let mut nodes = Vec::new();
     while r.left() > 0 {
-        let mut pair = || Ok::<_, millpond_runtime::codec::Short>((r.u64()?, NodeId(r.u64()?)));
+        let mut pair = || Ok::<_, millpond_runtime::codec::UnexpectedEof>((r.u64()?, NodeId(r.u64()?)));
         nodes.push(pair().map_err(|short| short.to_string())?);
     }
     Ok((change, nodes))

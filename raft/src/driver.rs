@@ -4,15 +4,15 @@
 
 pub(crate) mod commits;
 mod damage;
-mod handover;
+mod transfer;
 mod incoming;
-pub(crate) mod lag;
+pub(crate) mod catch_up;
 pub(crate) mod leases;
 mod peers;
 mod reads;
 mod ready;
-mod receipt;
-mod rest;
+mod snapshot_receive;
+mod quiesce;
 mod snapshots;
 pub use peers::PeerStatus;
 use peers::Peers;
@@ -24,7 +24,7 @@ use crate::{
     change::Change,
     logger::logger,
     members::{Membership, RaftId},
-    pace::{Pace, Turns},
+    throttle::{CatchUpRate, RateLimiter},
     queue::Queue,
     replica::{Replica, Waiter},
     storage::OpenError,
@@ -32,7 +32,7 @@ use crate::{
 use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_log::{GroupConfig, HardState, Log, LogError, Lsn};
-use millpond_runtime::{FxHashMap, GroupId, Index, Nanos, NodeId, Offset, Rt, Share, Term};
+use millpond_runtime::{FxHashMap, GroupId, Index, Nanos, NodeId, Offset, Rt, SchedulingClass, Term};
 use raft::{
     Config,
     eraftpb::{Entry, Message, MessageType},
@@ -55,11 +55,11 @@ pub struct RaftConfig {
     /// Election timeout, in ticks, randomized up to twice this value. Must exceed `heartbeat_ticks`.
     pub election_ticks: usize,
     /// Idle ticks after which a group quiesces: no ticks and no messages until its next activity.
-    pub quiet_ticks: usize,
+    pub quiesce_ticks: usize,
     /// Delay before followers are sent a new commit index, if no other message has carried it.
-    pub commit_after: Duration,
+    pub commit_notify_delay: Duration,
     /// Groups with an id below this value (the system groups) broadcast their commit index immediately.
-    pub prompt_below: u64,
+    pub eager_commit_below: u64,
     /// Maximum clock drift between any two nodes, in percent; enables lease reads (see `driver/leases.rs`).
     ///
     /// With `None`, a majority confirms each read. Leases slow down failover after a leader crash. A group uses leases only if all its nodes enable them. A node that disables them must stay down for [`RaftConfig::election_ticks`].
@@ -77,13 +77,13 @@ pub struct RaftConfig {
     /// Maximum number of concurrent snapshot transfers in each direction; each holds one chunk in memory.
     pub snapshots_max: usize,
     /// Snapshot chunk size, in bytes: whole blocks, at most [`crate::wire::CHUNK_BYTES_MAX`].
-    pub snapshot_piece_bytes: usize,
+    pub snapshot_chunk_bytes: usize,
     /// Total rate limit for entries sent to lagging replicas, in bytes per second. As with snapshots, the rate drops while write latency is elevated.
-    pub lag_bytes_per_second: u64,
+    pub catch_up_bytes_per_second: u64,
     /// Total rate limit for outgoing snapshots, in bytes per second. Chunks shrink if they would take too long at this rate.
     pub snapshot_bytes_per_second: u64,
     /// Ticks of inactivity after which a snapshot transfer is aborted.
-    pub snapshot_patience_ticks: usize,
+    pub snapshot_timeout_ticks: usize,
 }
 
 impl Default for RaftConfig {
@@ -92,9 +92,9 @@ impl Default for RaftConfig {
             tick: Duration::from_millis(50),
             heartbeat_ticks: 2,
             election_ticks: 8,
-            quiet_ticks: 8,
-            commit_after: Duration::from_millis(20),
-            prompt_below: 16,
+            quiesce_ticks: 8,
+            commit_notify_delay: Duration::from_millis(20),
+            eager_commit_below: 16,
             lease_drift_percent: None,
             seed: 0,
             message_bytes_max: 1 << 20,
@@ -102,10 +102,10 @@ impl Default for RaftConfig {
             uncommitted_bytes_max: 32 << 20,
             queue_bytes_max: 32 << 20,
             snapshots_max: 4,
-            snapshot_piece_bytes: 512 << 10,
-            lag_bytes_per_second: 16 << 20,
+            snapshot_chunk_bytes: 512 << 10,
+            catch_up_bytes_per_second: 16 << 20,
             snapshot_bytes_per_second: 64 << 20,
-            snapshot_patience_ticks: 100,
+            snapshot_timeout_ticks: 100,
         }
     }
 }
@@ -131,7 +131,7 @@ impl RaftConfig {
 /// An idempotent producer may resend the batch; it takes effect once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the leader changed before the entry was committed: the outcome is unknown")]
-pub struct Lost;
+pub struct OutcomeUnknown;
 
 /// Reason a proposal was rejected. The proposal had no effect.
 #[derive(Debug, thiserror::Error)]
@@ -160,7 +160,7 @@ pub struct Proposed {
     pub offset: Offset,
     /// Whether the log already contained the batch.
     pub duplicate: bool,
-    committed: oneshot::Receiver<Result<(), Lost>>,
+    committed: oneshot::Receiver<Result<(), OutcomeUnknown>>,
 }
 
 impl Proposed {
@@ -171,18 +171,18 @@ impl Proposed {
     }
 
     /// Returns the outcome of a decided proposal.
-    pub fn outcome(&mut self) -> Result<(), Lost> {
-        self.committed.try_recv().unwrap_or(Err(Lost))
+    pub fn outcome(&mut self) -> Result<(), OutcomeUnknown> {
+        self.committed.try_recv().unwrap_or(Err(OutcomeUnknown))
     }
 
     /// Waits until a quorum has synced the entry.
-    pub async fn committed(mut self) -> Result<Offset, Lost> {
+    pub async fn committed(mut self) -> Result<Offset, OutcomeUnknown> {
         self.decided().await.map(|()| self.offset)
     }
 
     /// Waits like `committed` without consuming the proposal. Must be awaited to completion at most once.
-    pub async fn decided(&mut self) -> Result<(), Lost> {
-        (&mut self.committed).await.unwrap_or(Err(Lost))
+    pub async fn decided(&mut self) -> Result<(), OutcomeUnknown> {
+        (&mut self.committed).await.unwrap_or(Err(OutcomeUnknown))
     }
 }
 
@@ -204,16 +204,16 @@ pub struct Status {
     /// The last entry applied.
     pub applied: Index,
     /// Whether the replica is quiescent because the group is idle.
-    pub quiet: bool,
+    pub quiescent: bool,
 }
 
 /// Counts of a driver's replicas by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Census {
+pub struct ReplicaCounts {
     /// Running replicas.
     pub replicas: u64,
     /// Running replicas that are quiescent.
-    pub resting: u64,
+    pub quiescent: u64,
     /// Running replicas without a known leader.
     pub leaderless: u64,
     /// Replicas that no longer participate in their group.
@@ -224,11 +224,11 @@ pub struct Census {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Catch-up reads for lagging followers, from segments or from a large in-memory backlog.
-    pub lag_reads: u64,
+    pub catch_up_reads: u64,
     /// Catch-up reads whose entries were already deleted.
-    pub lag_gone: u64,
+    pub catch_up_misses: u64,
     /// Replica restarts caused by a log without capacity.
-    pub begun_anew: u64,
+    pub restarts: u64,
     /// Entries rejected because the log had no capacity.
     pub refused: u64,
     /// Membership changes applied.
@@ -242,7 +242,7 @@ pub struct Counters {
     /// Failed snapshot transfers, incoming or outgoing.
     pub snapshots_failed: u64,
     /// Snapshot chunks sent.
-    pub snapshot_pieces: u64,
+    pub snapshot_chunks: u64,
     /// Snapshot bytes sent.
     pub snapshot_bytes: u64,
     /// New leaders observed by local replicas, including themselves.
@@ -250,7 +250,7 @@ pub struct Counters {
     /// Raft messages produced by local replicas.
     pub messages: u64,
     /// Times a group led by this node quiesced.
-    pub rests: u64,
+    pub quiesced: u64,
     /// Replicas woken because their leader's node went silent or changed its incarnation.
     pub woken: u64,
     /// Reads served under a leader lease, without a quorum round trip.
@@ -262,37 +262,37 @@ impl Counters {
     pub fn add(&mut self, other: &Self) {
         // The exhaustive pattern forces new fields to be added here.
         let Self {
-            lag_reads,
-            lag_gone,
-            begun_anew,
+            catch_up_reads: lag_reads,
+            catch_up_misses: lag_gone,
+            restarts: begun_anew,
             refused,
             changes,
             snapshots_offered,
             snapshots_installed,
             snapshots_resumed,
             snapshots_failed,
-            snapshot_pieces,
+            snapshot_chunks: snapshot_pieces,
             snapshot_bytes,
             elections,
             messages,
-            rests,
+            quiesced: rests,
             woken,
             lease_reads,
         } = other;
-        self.lag_reads += lag_reads;
-        self.lag_gone += lag_gone;
-        self.begun_anew += begun_anew;
+        self.catch_up_reads += lag_reads;
+        self.catch_up_misses += lag_gone;
+        self.restarts += begun_anew;
         self.refused += refused;
         self.changes += changes;
         self.snapshots_offered += snapshots_offered;
         self.snapshots_installed += snapshots_installed;
         self.snapshots_resumed += snapshots_resumed;
         self.snapshots_failed += snapshots_failed;
-        self.snapshot_pieces += snapshot_pieces;
+        self.snapshot_chunks += snapshot_pieces;
         self.snapshot_bytes += snapshot_bytes;
         self.elections += elections;
         self.messages += messages;
-        self.rests += rests;
+        self.quiesced += rests;
         self.woken += woken;
         self.lease_reads += lease_reads;
     }
@@ -319,18 +319,18 @@ struct Inner<R: Rt> {
     /// Replicas that must no longer participate, with the reason.
     broken: RefCell<BTreeMap<GroupId, String>>,
     /// Replica ids that peers have addressed in groups whose local replica is broken; see [`Driver::is_addressed`].
-    called: RefCell<BTreeMap<GroupId, BTreeSet<RaftId>>>,
+    addressed: RefCell<BTreeMap<GroupId, BTreeSet<RaftId>>>,
     /// Groups being checked for corruption.
-    doubted: RefCell<BTreeSet<GroupId>>,
+    verifying: RefCell<BTreeSet<GroupId>>,
     queues: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
     peers: RefCell<Peers>,
     /// See [`crate::wire::Frame::incarnation`].
-    life: Cell<u64>,
+    incarnation: Cell<u64>,
     /// Pending syncs of all groups, ordered by journal position.
     due: RefCell<BTreeSet<(Lsn, GroupId)>>,
-    promised: Notify,
+    sync_pending: Notify,
     /// Locally led groups whose followers may not know the latest commit index; see `driver/commits.rs`.
-    untold: RefCell<BTreeMap<GroupId, commits::Untold>>,
+    unannounced: RefCell<BTreeMap<GroupId, commits::UnannouncedCommit>>,
     committed: Notify,
     stopping: Cell<bool>,
     counters: Cell<Counters>,
@@ -339,10 +339,10 @@ struct Inner<R: Rt> {
     on_installed: RefCell<Option<OnInstalled>>,
     snapshots: RefCell<Snapshots<R>>,
     /// Adaptive rate of traffic to lagging replicas.
-    pace: RefCell<Pace>,
-    lag_turns: RefCell<Turns>,
+    catch_up_rate: RefCell<CatchUpRate>,
+    catch_up_limiter: RefCell<RateLimiter>,
     /// Held by the catch-up read that is next in line at the rate limiter.
-    lag_order: tokio::sync::Mutex<()>,
+    catch_up_order: tokio::sync::Mutex<()>,
 }
 
 /// Driver of all Raft groups on one core. Cheap to clone.
@@ -361,19 +361,19 @@ impl<R: Rt> Driver<R> {
         let inner = Inner {
             raft: config.raft(),
             peers: RefCell::new(Peers::new(config.election_ticks as u64)),
-            life: Cell::new(Self::new_life(&rt, config.lease_drift_percent.is_some())),
+            incarnation: Cell::new(Self::new_incarnation(&rt, config.lease_drift_percent.is_some())),
             logger: logger(),
             rt: rt.clone(),
             log,
             config,
             replicas: RefCell::default(),
             broken: RefCell::default(),
-            called: RefCell::default(),
-            doubted: RefCell::default(),
+            addressed: RefCell::default(),
+            verifying: RefCell::default(),
             queues: RefCell::default(),
             due: RefCell::default(),
-            promised: Notify::new(),
-            untold: RefCell::default(),
+            sync_pending: Notify::new(),
+            unannounced: RefCell::default(),
             committed: Notify::new(),
             stopping: Cell::new(false),
             counters: Cell::default(),
@@ -381,28 +381,28 @@ impl<R: Rt> Driver<R> {
             on_leader: RefCell::default(),
             on_installed: RefCell::default(),
             snapshots: RefCell::default(),
-            pace: RefCell::default(),
-            lag_turns: RefCell::default(),
-            lag_order: tokio::sync::Mutex::default(),
+            catch_up_rate: RefCell::default(),
+            catch_up_limiter: RefCell::default(),
+            catch_up_order: tokio::sync::Mutex::default(),
         };
         let this = Self(Rc::new(inner));
         let ticks = this.clone();
-        rt.spawn("raft ticks", Share::Serve, async move { ticks.tick().await });
-        let keeps = this.clone();
-        rt.spawn("raft pending syncs", Share::Serve, async move { keeps.keep_promises().await });
-        let tells = this.clone();
-        rt.spawn("raft commits", Share::Serve, async move { tells.tell_commits().await });
+        rt.spawn("raft ticks", SchedulingClass::Serve, async move { ticks.tick().await });
+        let syncs = this.clone();
+        rt.spawn("raft pending syncs", SchedulingClass::Serve, async move { syncs.complete_syncs().await });
+        let announcer = this.clone();
+        rt.spawn("raft commits", SchedulingClass::Serve, async move { announcer.announce_commits().await });
         this
     }
 
     /// Stops the tasks of the driver and its links. The journal is not affected.
     pub fn stop(&self) {
         self.0.stopping.set(true);
-        self.0.promised.notify_waiters();
+        self.0.sync_pending.notify_waiters();
         self.0.committed.notify_waiters();
         self.0.queues.borrow().values().for_each(|queue| queue.wake());
         for replica in self.0.replicas.borrow_mut().values_mut() {
-            replica.lose_waiters();
+            replica.fail_waiters();
         }
     }
 
@@ -440,7 +440,7 @@ impl<R: Rt> Driver<R> {
     /// `members` is the group's initial membership, even if this replica was added later. The replica learns later changes from the log.
     pub fn create(&self, group: GroupId, config: GroupConfig, members: &Membership) -> Result<(), LogError> {
         self.0.log.create_replica(group, config, members.encode())?;
-        self.begin(group, None).map_err(|e| LogError::Replica { group, what: e.to_string() })
+        self.start_replica(group, None).map_err(|e| LogError::Replica { group, what: e.to_string() })
     }
 
     /// Opens a replica that exists in the log. All its data must be durable, as it is after startup. A corrupt replica is retired instead.
@@ -449,15 +449,15 @@ impl<R: Rt> Driver<R> {
             self.retire(group, what);
             return Ok(());
         }
-        self.begin(group, Some(self.0.rt.mono()))
+        self.start_replica(group, Some(self.0.rt.mono()))
     }
 
     /// Starts a replica that exists in the log. `restarted_at` is the current time if the replica has run before.
-    fn begin(&self, group: GroupId, begun: Option<Nanos>) -> Result<(), OpenError> {
+    fn start_replica(&self, group: GroupId, restarted_at: Option<Nanos>) -> Result<(), OpenError> {
         let inner = &self.0;
         let mut replica = Replica::open(&inner.log, group, &inner.raft, inner.config.seed, &inner.logger)?;
-        replica.ask(|raw| raw.raft.skip_bcast_commit(!self.is_prompt(group)));
-        replica.begun = begun;
+        replica.with_raft(|raw| raw.raft.skip_bcast_commit(!self.has_eager_commit(group)));
+        replica.restarted_at = restarted_at;
         for node in replica.members.nodes.values() {
             self.queue(*node);
         }
@@ -477,26 +477,26 @@ impl<R: Rt> Driver<R> {
     /// Starts an election without waiting for the election timeout. Has no effect if the other replicas have a live leader, or if it could violate a lease.
     pub fn campaign(&self, group: GroupId) {
         self.with(group, |replica| {
-            if self.keeps_leases() && !replica.is_alone() && (replica.leader().is_some() || self.is_young(replica)) {
+            if self.leases_enabled() && !replica.is_sole_member() && (replica.leader().is_some() || self.recently_restarted(replica)) {
                 return;
             }
             replica.wake();
             // Raft rejects this if the replica is not eligible to lead.
-            let _ = replica.ask(|raw| raw.campaign());
+            let _ = replica.with_raft(|raw| raw.campaign());
         });
     }
 
     /// Persists the applied index as the commit index and waits until it is durable.
     ///
     /// Otherwise a restart may forget the commit index until a leader resends it. Call this before an irreversible action that depends on it.
-    pub async fn keep_commit(&self, group: GroupId) -> Result<(), LogError> {
+    pub async fn persist_commit(&self, group: GroupId) -> Result<(), LogError> {
         let put = self.with(group, |replica| {
             if replica.applied > replica.hard.commit {
                 let hard = HardState { commit: replica.applied, ..replica.hard };
-                replica.last_put = self.0.log.set_hard_state(group, hard)?;
+                replica.last_lsn = self.0.log.set_hard_state(group, hard)?;
                 replica.hard = hard;
             }
-            Ok(replica.last_put)
+            Ok(replica.last_lsn)
         });
         self.0.log.synced(put.unwrap_or(Err(LogError::UnknownGroup { group }))?).await
     }
@@ -504,22 +504,22 @@ impl<R: Rt> Driver<R> {
     /// Stops participating in a group. Its data stays in the log.
     pub fn close(&self, group: GroupId) {
         let mut replicas = self.0.replicas.borrow_mut();
-        let gone = self.take_out(&mut replicas, group, false);
+        let gone = self.remove_replica(&mut replicas, group, false);
         drop(replicas);
         self.0.broken.borrow_mut().remove(&group);
-        self.0.called.borrow_mut().remove(&group);
+        self.0.addressed.borrow_mut().remove(&group);
         if let Some(mut replica) = gone {
-            replica.lose_waiters();
+            replica.fail_waiters();
         }
     }
 
     /// Removes a replica, and wakes its quiescent followers if it is the leader or just was (`led`).
-    fn take_out(&self, replicas: &mut Replicas<R>, group: GroupId, led: bool) -> Option<Box<Replica<R>>> {
+    fn remove_replica(&self, replicas: &mut Replicas<R>, group: GroupId, led: bool) -> Option<Box<Replica<R>>> {
         let gone = replicas.remove(&group)?;
         if led || gone.is_leader() {
-            self.begin_life(replicas);
+            self.begin_incarnation(replicas);
         }
-        self.tell_leader(group, None);
+        self.notify_leader(group, None);
         Some(gone)
     }
 
@@ -542,7 +542,7 @@ impl<R: Rt> Driver<R> {
             leader_node: replica.leader().and_then(|leader| replica.node_of(leader)),
             term: replica.term(),
             applied: replica.applied,
-            quiet: replica.quiet,
+            quiescent: replica.quiescent,
         })
     }
 
@@ -582,14 +582,14 @@ impl<R: Rt> Driver<R> {
 
     /// Counts the local replicas by state, in linear time.
     #[must_use]
-    pub fn census(&self) -> Census {
-        let mut census = Census { broken: self.0.broken.borrow().len() as u64, ..Census::default() };
+    pub fn replica_counts(&self) -> ReplicaCounts {
+        let mut counts = ReplicaCounts { broken: self.0.broken.borrow().len() as u64, ..ReplicaCounts::default() };
         for replica in self.0.replicas.borrow().values() {
-            census.replicas += 1;
-            census.resting += u64::from(replica.quiet);
-            census.leaderless += u64::from(replica.leader().is_none());
+            counts.replicas += 1;
+            counts.quiescent += u64::from(replica.quiescent);
+            counts.leaderless += u64::from(replica.leader().is_none());
         }
-        census
+        counts
     }
 
     /// Returns the reason a replica is broken, if it is.
@@ -614,17 +614,17 @@ impl<R: Rt> Driver<R> {
     pub fn propose(&self, group: GroupId, mut batch: BytesMut, header: &Header) -> Result<Proposed, ProposeError> {
         let log = &self.0.log;
         self.with(group, |replica| {
-            leads(replica)?;
+            require_leader(replica)?;
             replica.wake();
-            let (tell, committed) = oneshot::channel();
-            if let Some(offset) = log.produced(group, header, self.0.rt.wall_ms())? {
+            let (reply, committed) = oneshot::channel();
+            if let Some(offset) = log.find_duplicate(group, header, self.0.rt.wall_ms())? {
                 // The original batch is at or before the last entry, so wait for that entry.
                 let last = log.replica(group).ok_or(ProposeError::Unknown(group))?;
-                replica.waiters.push_back(Waiter { index: last.last_index, term: last.last_term, began: self.0.rt.mono(), tell });
-                self.tell_applied(replica);
+                replica.waiters.push_back(Waiter { index: last.last_index, term: last.last_term, began: self.0.rt.mono(), reply });
+                self.notify_applied(replica);
                 return Ok(Proposed { offset, duplicate: true, committed });
             }
-            if !log.room() {
+            if !log.has_capacity() {
                 log.admit(batch.len())?;
                 return Err(ProposeError::Busy);
             }
@@ -633,9 +633,9 @@ impl<R: Rt> Driver<R> {
             let mut proposal = Message { from: replica.members.me, ..Message::default() };
             proposal.set_msg_type(MessageType::MsgPropose);
             proposal.entries.push(Entry { data: batch.freeze(), ..Entry::default() });
-            replica.ask(|raw| raw.step(proposal)).map_err(|_| ProposeError::Busy)?;
+            replica.with_raft(|raw| raw.step(proposal)).map_err(|_| ProposeError::Busy)?;
             let (index, term) = (Index(replica.raw.raft.raft_log.last_index()), replica.term());
-            replica.waiters.push_back(Waiter { index, term, began: self.0.rt.mono(), tell });
+            replica.waiters.push_back(Waiter { index, term, began: self.0.rt.mono(), reply });
             Ok(Proposed { offset, duplicate: false, committed })
         })
         .unwrap_or(Err(ProposeError::Unknown(group)))
@@ -645,44 +645,44 @@ impl<R: Rt> Driver<R> {
     pub fn change(&self, group: GroupId, changes: &[Change]) -> Result<(), ProposeError> {
         let change = crate::change::message(changes);
         self.with(group, |replica| {
-            leads(replica)?;
+            require_leader(replica)?;
             replica.wake();
             if replica.raw.raft.has_pending_conf() {
                 return Err(ProposeError::Busy);
             }
-            replica.ask(|raw| raw.propose_conf_change(Vec::new(), change)).map_err(|_| ProposeError::Busy)
+            replica.with_raft(|raw| raw.propose_conf_change(Vec::new(), change)).map_err(|_| ProposeError::Busy)
         })
         .unwrap_or(Err(ProposeError::Unknown(group)))
     }
 
     /// Runs `action` on a replica, then processes Raft's resulting `Ready`.
-    fn with<T>(&self, group: GroupId, ask: impl FnOnce(&mut Replica<R>) -> T) -> Option<T> {
+    fn with<T>(&self, group: GroupId, action: impl FnOnce(&mut Replica<R>) -> T) -> Option<T> {
         let mut replicas = self.0.replicas.borrow_mut();
         let replica = replicas.get_mut(&group)?;
         let led = replica.is_leader();
-        let answer = ask(replica);
+        let result = action(replica);
         let driven = self.drive(replica);
-        for wanted in replica.raw.store().take_wanted() {
+        for wanted in replica.raw.store().take_catch_up_reads() {
             let this = self.clone();
-            self.0.rt.spawn("raft reads", Share::Background, async move { this.fetch(group, wanted).await });
+            self.0.rt.spawn("raft reads", SchedulingClass::Background, async move { this.fetch(group, wanted).await });
         }
         if replica.raw.store().wants_snapshot() {
             self.take_snapshot(group);
         }
         let broken = self.broken(group);
         if (broken.is_some() || driven.is_err())
-            && let Some(gone) = self.take_out(&mut replicas, group, led)
+            && let Some(gone) = self.remove_replica(&mut replicas, group, led)
         {
             match (broken, driven) {
                 (Some(why), _) => {
                     let term = gone.term().0;
                     tracing::error!(group = group.0, term, why, "replica is offline until it is repaired");
                 }
-                (None, Err(error)) => self.refused(*gone, group, &error),
+                (None, Err(error)) => self.on_write_rejected(*gone, group, &error),
                 (None, Ok(())) => {}
             }
         }
-        Some(answer)
+        Some(result)
     }
 
     async fn tick(&self) {
@@ -691,19 +691,19 @@ impl<R: Rt> Driver<R> {
             self.0.rt.sleep(self.0.config.tick).await;
             ticks += 1;
             if ticks.is_multiple_of(self.0.config.heartbeat_ticks) {
-                self.0.queues.borrow().values().for_each(|queue| queue.beat());
+                self.0.queues.borrow().values().for_each(|queue| queue.request_heartbeat());
             }
-            self.miss_peers();
-            self.heed_damage();
-            self.0.pace.borrow_mut().tick();
-            self.look_after_snapshots();
-            for group in self.groups(|replica| !replica.quiet) {
+            self.check_peers();
+            self.handle_corruption();
+            self.0.catch_up_rate.borrow_mut().tick();
+            self.tick_snapshots();
+            for group in self.groups(|replica| !replica.quiescent) {
                 self.with(group, |replica| {
                     self.expire_reads(replica);
-                    self.expire_handover(replica);
-                    replica.ask(|raw| raw.tick());
+                    self.expire_transfer(replica);
+                    replica.with_raft(|raw| raw.tick());
                     replica.idle_ticks += 1;
-                    self.rest(replica);
+                    self.quiesce_if_idle(replica);
                 });
                 self.0.rt.yield_if_needed().await;
             }
@@ -718,11 +718,11 @@ impl<R: Rt> Driver<R> {
         groups
     }
 
-    async fn keep_promises(&self) {
+    async fn complete_syncs(&self) {
         while !self.is_stopping() {
             let first = self.0.due.borrow().first().map(|(lsn, _)| *lsn);
             let Some(lsn) = first else {
-                self.0.promised.notified().await;
+                self.0.sync_pending.notified().await;
                 continue;
             };
             if self.0.log.synced(lsn).await.is_err() {
@@ -732,8 +732,8 @@ impl<R: Rt> Driver<R> {
             let synced = self.0.log.synced_lsn();
             while let Some((_, group)) = self.due_until(synced) {
                 self.with(group, |replica| {
-                    while let Some(promise) = replica.promises.pop_front_if(|promise| promise.lsn <= synced) {
-                        self.keep(replica, promise);
+                    while let Some(pending) = replica.pending_syncs.pop_front_if(|pending| pending.lsn <= synced) {
+                        self.complete_sync(replica, pending);
                     }
                 });
                 self.0.rt.yield_if_needed().await;
@@ -750,7 +750,7 @@ impl<R: Rt> Driver<R> {
 }
 
 /// Fails with `NotLeader` unless the replica is the leader.
-fn leads<R: Rt>(replica: &Replica<R>) -> Result<(), ProposeError> {
+fn require_leader<R: Rt>(replica: &Replica<R>) -> Result<(), ProposeError> {
     if replica.is_leader() {
         return Ok(());
     }

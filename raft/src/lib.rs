@@ -26,12 +26,12 @@ pub mod driver;
 pub mod link;
 mod logger;
 pub mod members;
-mod pace;
+mod throttle;
 mod queue;
 mod replica;
 pub mod storage;
 pub mod wire;
 
-pub use driver::{Census, Counters, Driver, Lost, PeerStatus, ProposeError, Proposed, RaftConfig, ReadError, Status};
+pub use driver::{ReplicaCounts, Counters, Driver, OutcomeUnknown, PeerStatus, ProposeError, Proposed, RaftConfig, ReadError, Status};
 pub use link::{LinkError, accept, link};
 pub use members::{Membership, RaftId};

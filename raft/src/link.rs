@@ -5,10 +5,10 @@
 use crate::{
     driver::Driver,
     queue::Queue,
-    wire::{GREETING_BYTES, Greeting, Versions, WELCOME_BYTES, Welcome, WireError, encode, frame_len, nothing_in_common},
+    wire::{HANDSHAKE_BYTES, Handshake, Versions, HANDSHAKE_REPLY_BYTES, HandshakeReply, WireError, encode, frame_len, version_mismatch},
 };
 use bytes::{Bytes, BytesMut};
-use millpond_runtime::{Conn, ConnRead, ConnWrite, IoError, NodeId, Rt, Share, rt::timeout};
+use millpond_runtime::{Conn, ConnRead, ConnWrite, IoError, NodeId, Rt, SchedulingClass, rt::timeout};
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
 /// Timeout for connecting and for the handshake.
@@ -16,11 +16,11 @@ const DIAL_MAX: Duration = Duration::from_secs(2);
 /// Timeout for sending a frame; the connection is closed when it expires.
 const SEND_MAX: Duration = Duration::from_secs(5);
 /// How long to wait before dialling again.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// Frames below this size are copied, so that their entries do not pin the receive buffer.
 const OWN_BYTES_MIN: usize = READ_BYTES_MIN / 4 * 3;
 /// Minimum age of a connection for reconnecting without backoff.
-const STOOD: Duration = Duration::from_millis(500);
+const STABLE_AFTER: Duration = Duration::from_millis(500);
 /// Minimum buffer space reserved per read.
 const READ_BYTES_MIN: usize = 64 * 1024;
 
@@ -38,68 +38,68 @@ pub enum LinkError {
 /// Spawns a task that sends the driver's messages to a node, reconnecting as needed.
 ///
 /// `dial` supplies the address and the handshake. The task ends when it returns `None` or the driver stops.
-pub fn link<R: Rt>(driver: &Driver<R>, to: NodeId, dial: impl Fn() -> Option<(SocketAddr, Greeting)> + 'static) {
+pub fn link<R: Rt>(driver: &Driver<R>, to: NodeId, dial: impl Fn() -> Option<(SocketAddr, Handshake)> + 'static) {
     let link = Link { driver: driver.clone(), queue: driver.queue(to), to, dial: Box::new(dial) };
-    driver.rt().spawn("raft link", Share::Serve, async move { link.run().await });
+    driver.rt().spawn("raft link", SchedulingClass::Serve, async move { link.run().await });
 }
 
 struct Link<R: Rt> {
     driver: Driver<R>,
     queue: Rc<Queue>,
     to: NodeId,
-    dial: Box<dyn Fn() -> Option<(SocketAddr, Greeting)>>,
+    dial: Box<dyn Fn() -> Option<(SocketAddr, Handshake)>>,
 }
 
 impl<R: Rt> Link<R> {
     async fn run(&self) {
         let rt = self.driver.rt();
-        while let Some((at, greeting)) = (self.dial)().filter(|_| !self.driver.is_stopping()) {
+        while let Some((at, handshake)) = (self.dial)().filter(|_| !self.driver.is_stopping()) {
             let began = rt.mono();
-            let ended = self.connected(at, greeting).await;
+            let ended = self.connected(at, handshake).await;
             if self.queue.is_connected() {
                 self.queue.set_connected(false);
-                tracing::info!(node = self.to.0, log_dir = greeting.home, %at, "connection to peer node closed");
+                tracing::info!(node = self.to.0, log_dir = handshake.log_dir, %at, "connection to peer node closed");
             }
             if let Err(error) = ended {
-                tracing::debug!(node = self.to.0, log_dir = greeting.home, %at, %error, "peer node is unreachable");
+                tracing::debug!(node = self.to.0, log_dir = handshake.log_dir, %at, %error, "peer node is unreachable");
                 self.queue.clear();
                 if matches!(&error, LinkError::Io(IoError::Net { source, .. }) if source.kind() == std::io::ErrorKind::ConnectionRefused) {
-                    self.driver.nobody_there(self.to);
+                    self.driver.on_connection_refused(self.to);
                 }
                 self.driver.unreachable(self.to);
-                if rt.mono() - began >= STOOD.as_nanos() as u64 {
+                if rt.mono() - began >= STABLE_AFTER.as_nanos() as u64 {
                     // Reconnect immediately to find out whether the node is still up.
-                    self.queue.beat();
+                    self.queue.request_heartbeat();
                 } else {
-                    rt.sleep(AGAIN_AFTER).await;
+                    rt.sleep(RECONNECT_BACKOFF).await;
                 }
             }
         }
     }
 
     /// Connects once there is a frame to send, then sends until the connection fails or the driver stops.
-    async fn connected(&self, at: SocketAddr, greeting: Greeting) -> Result<(), LinkError> {
+    async fn connected(&self, at: SocketAddr, handshake: Handshake) -> Result<(), LinkError> {
         let rt = self.driver.rt();
         let ended = |doing: &str| IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::UnexpectedEof.into() };
-        let late = |doing: &str| IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::TimedOut.into() };
+        let timed_out = |doing: &str| IoError::Net { doing: doing.to_owned(), source: std::io::ErrorKind::TimedOut.into() };
         let Some(mut envelopes) = self.queue.take().await else { return Ok(()) };
-        let conn = timeout(rt, DIAL_MAX, rt.dial(at)).await.map_err(|_| late("connect to a peer"))??;
+        let conn = timeout(rt, DIAL_MAX, rt.dial(at)).await.map_err(|_| timed_out("connect to a peer"))??;
         let (mut read, mut write) = conn.split();
-        write.send(&[greeting.encode(Versions::OURS)]).await?;
-        let mut nothing = BytesMut::with_capacity(WELCOME_BYTES);
-        if !timeout(rt, DIAL_MAX, fill(&mut read, &mut nothing, WELCOME_BYTES)).await.map_err(|_| late("receive a peer's handshake response"))?? {
+        write.send(&[handshake.encode(Versions::OURS)]).await?;
+        let mut buf = BytesMut::with_capacity(HANDSHAKE_REPLY_BYTES);
+        if !timeout(rt, DIAL_MAX, fill(&mut read, &mut buf, HANDSHAKE_REPLY_BYTES)).await.map_err(|_| timed_out("receive a peer's handshake response"))?? {
             return Err(ended("peer closed the connection during the handshake").into());
         }
-        let version = Welcome::decode(&nothing.split_to(WELCOME_BYTES))?.agreed(Versions::OURS)?;
-        tracing::debug!(node = self.to.0, log_dir = greeting.home, %at, version, "connected to a node");
+        let version = HandshakeReply::decode(&buf.split_to(HANDSHAKE_REPLY_BYTES))?.agreed(Versions::OURS)?;
+        tracing::debug!(node = self.to.0, log_dir = handshake.log_dir, %at, version, "connected to a node");
         self.queue.set_connected(true);
         while !self.driver.is_stopping() {
-            let frame = encode(self.driver.life(), &envelopes);
-            timeout(rt, SEND_MAX, write.send(&frame)).await.map_err(|_| late("send to a peer"))??;
+            let frame = encode(self.driver.incarnation(), &envelopes);
+            timeout(rt, SEND_MAX, write.send(&frame)).await.map_err(|_| timed_out("send to a peer"))??;
             envelopes = loop {
                 let next = async { Ok(self.queue.take().await) };
                 // The peer sends nothing more, so any read result means that it closed the connection. Sending would detect that only on the second attempt.
-                let ended = async { Err(read.recv(&mut nothing).await.err().unwrap_or_else(|| ended("peer closed the connection"))) };
+                let ended = async { Err(read.recv(&mut buf).await.err().unwrap_or_else(|| ended("peer closed the connection"))) };
                 match futures_lite::future::or(next, ended).await? {
                     Some(envelopes) => break envelopes,
                     None if self.driver.is_stopping() => return Ok(()),
@@ -116,35 +116,35 @@ impl<R: Rt> Link<R> {
 /// `buf` holds the bytes already received. `driver_of` returns the driver of the requested log directory, or `None` to reject the peer. `respond` sends the handshake response.
 pub async fn accept<R: Rt>(
     read: &mut impl ConnRead,
-    answer: impl AsyncFnOnce(Bytes) -> Result<(), IoError>,
+    respond: impl AsyncFnOnce(Bytes) -> Result<(), IoError>,
     mut buf: BytesMut,
     (cluster, me): (u64, NodeId),
-    driver_of: impl Fn(&Greeting) -> Option<Driver<R>>,
+    driver_of: impl Fn(&Handshake) -> Option<Driver<R>>,
 ) -> Result<(), LinkError> {
-    if !fill(read, &mut buf, GREETING_BYTES).await? {
+    if !fill(read, &mut buf, HANDSHAKE_BYTES).await? {
         return Ok(());
     }
-    let (greeting, versions) = Greeting::decode(&buf.split_to(GREETING_BYTES))?;
-    let Some(driver) = driver_of(&greeting).filter(|_| (greeting.cluster, greeting.to) == (cluster, me)) else {
-        let Greeting { cluster, from, to, home, .. } = greeting;
-        return Err(WireError::Stranger(format!("node {from} of cluster {cluster:x} requested log directory {home} of node {to}")).into());
+    let (handshake, versions) = Handshake::decode(&buf.split_to(HANDSHAKE_BYTES))?;
+    let Some(driver) = driver_of(&handshake).filter(|_| (handshake.cluster, handshake.to) == (cluster, me)) else {
+        let Handshake { cluster, from, to, log_dir, .. } = handshake;
+        return Err(WireError::UnexpectedPeer(format!("node {from} of cluster {cluster:x} requested log directory {log_dir} of node {to}")).into());
     };
-    let welcome = Welcome::new(versions, Versions::OURS);
-    answer(welcome.encode()).await?;
-    if welcome.version.is_none() {
-        return Err(nothing_in_common(versions, Versions::OURS).into());
+    let response = HandshakeReply::new(versions, Versions::OURS);
+    respond(response.encode()).await?;
+    if response.version.is_none() {
+        return Err(version_mismatch(versions, Versions::OURS).into());
     }
     while !driver.is_stopping() {
         if !fill(read, &mut buf, 4).await? {
             return Ok(());
         }
-        let len = frame_len(&buf)?.unwrap_or(GREETING_BYTES);
+        let len = frame_len(&buf)?.unwrap_or(HANDSHAKE_BYTES);
         if !fill(read, &mut buf, len).await? {
             return Ok(());
         }
         let frame = buf.split_to(len);
         let frame = if len < OWN_BYTES_MIN { Bytes::copy_from_slice(&frame) } else { frame.freeze() };
-        driver.receive(greeting.from, &frame)?;
+        driver.receive(handshake.from, &frame)?;
         driver.rt().yield_if_needed().await;
     }
     Ok(())

@@ -12,8 +12,8 @@ impl Drain for ToTracing {
 
     fn log(&self, record: &Record<'_>, replica: &OwnedKVList) -> Result<(), slog::Never> {
         // The `tracing` macros evaluate these fields only if the event is enabled.
-        let of = |name| fact(replica, record, name);
-        let term = || fact(&record.kv(), record, "term");
+        let of = |name| numeric_field(replica, record, name);
+        let term = || numeric_field(&record.kv(), record, "term");
         match record.level() {
             Level::Critical | Level::Error => {
                 tracing::error!(target: "raft", group = of("group"), replica = of("raft_id"), term = term(), "{}", record.msg());
@@ -29,19 +29,19 @@ impl Drain for ToTracing {
 }
 
 /// Returns the numeric field `name` of a log record.
-fn fact(all: &impl KV, record: &Record<'_>, name: &'static str) -> Option<u64> {
-    let mut wanted = Wanted { name, found: None };
+fn numeric_field(all: &impl KV, record: &Record<'_>, name: &'static str) -> Option<u64> {
+    let mut wanted = FieldFinder { name, found: None };
     // This serializer never fails.
     let _ = all.serialize(record, &mut wanted);
     wanted.found
 }
 
-struct Wanted {
+struct FieldFinder {
     name: &'static str,
     found: Option<u64>,
 }
 
-impl Serializer for Wanted {
+impl Serializer for FieldFinder {
     fn emit_arguments(&mut self, _: Key, _: &fmt::Arguments<'_>) -> slog::Result {
         Ok(())
     }

@@ -10,7 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{
     NodeId,
-    codec::{Reader, Short},
+    codec::{Reader, UnexpectedEof},
 };
 use raft::eraftpb::ConfState;
 use std::collections::BTreeMap;
@@ -38,8 +38,8 @@ pub struct Membership {
 #[error("invalid group membership: {0}")]
 pub struct BadMembers(pub String);
 
-impl From<Short> for BadMembers {
-    fn from(short: Short) -> Self {
+impl From<UnexpectedEof> for BadMembers {
+    fn from(short: UnexpectedEof) -> Self {
         Self(short.to_string())
     }
 }

@@ -12,7 +12,7 @@ pub(crate) struct Queue {
     bytes_max: usize,
     waiting: RefCell<(VecDeque<Envelope>, usize)>,
     /// Whether a frame must be sent even without messages.
-    beat: Cell<bool>,
+    heartbeat_due: Cell<bool>,
     /// Whether the link to the node is connected.
     connected: Cell<bool>,
     pushed: Notify,
@@ -20,7 +20,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, waiting: RefCell::default(), beat: Cell::new(false), connected: Cell::new(false), pushed: Notify::new() }
+        Self { bytes_max, waiting: RefCell::default(), heartbeat_due: Cell::new(false), connected: Cell::new(false), pushed: Notify::new() }
     }
 
     /// Enqueues a message, or drops it if the queue is full.
@@ -39,17 +39,17 @@ impl Queue {
     }
 
     /// Requests that a frame is sent soon, even an empty one.
-    pub(crate) fn beat(&self) {
-        self.beat.set(true);
+    pub(crate) fn request_heartbeat(&self) {
+        self.heartbeat_due.set(true);
         self.pushed.notify_one();
     }
 
     /// Waits for the messages of the next frame. Returns `None` if only woken by [`Queue::wake`].
     pub(crate) async fn take(&self) -> Option<Vec<Envelope>> {
-        if self.waiting.borrow().0.is_empty() && !self.beat.get() {
+        if self.waiting.borrow().0.is_empty() && !self.heartbeat_due.get() {
             self.pushed.notified().await;
         }
-        let beat = self.beat.take();
+        let beat = self.heartbeat_due.take();
         let (waiting, bytes) = &mut *self.waiting.borrow_mut();
         let mut len = 0;
         let fits = |next: &&Envelope| {

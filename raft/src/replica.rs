@@ -6,11 +6,11 @@
 //! - Election timeouts are a function of seed, replica and term.
 
 use crate::{
-    driver::{Lost, Read, commits::Spared, leases::Lease},
+    driver::{OutcomeUnknown, Read, commits::HeartbeatFilter, leases::Lease},
     logger::of_group,
     members::{Membership, RaftId},
     storage::{OpenError, Storage},
-    wire::{Envelope, Said},
+    wire::{Envelope, Payload},
 };
 use millpond_log::{HardState, Log, Lsn};
 use millpond_runtime::{GroupId, Index, Nanos, NodeId, Rt, Term};
@@ -20,10 +20,10 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::oneshot;
 
 /// Maximum number of remembered senders that are not known members.
-const HEARD_MAX: usize = 64;
+const UNKNOWN_SENDERS_MAX: usize = 64;
 
 /// Messages held until the journal has synced up to `lsn`.
-pub(crate) struct Promise {
+pub(crate) struct PendingSync {
     pub(crate) lsn: Lsn,
     /// Number of the originating `Ready`.
     pub(crate) number: u64,
@@ -36,51 +36,51 @@ pub(crate) struct Waiter {
     pub(crate) index: Index,
     pub(crate) term: Term,
     pub(crate) began: Nanos,
-    pub(crate) tell: oneshot::Sender<Result<(), Lost>>,
+    pub(crate) reply: oneshot::Sender<Result<(), OutcomeUnknown>>,
 }
 
 /// A leader's id, term and node. A new replica may not know the node yet.
-type Followed = (RaftId, Term, Option<NodeId>);
+type LeaderInfo = (RaftId, Term, Option<NodeId>);
 
 /// The local replica of one Raft group.
 pub(crate) struct Replica<R: Rt> {
     pub(crate) group: GroupId,
     pub(crate) members: Membership,
     /// Nodes of senders that are not known members: a lagging replica must respond to a leader missing from its membership.
-    heard: BTreeMap<RaftId, NodeId>,
+    unknown_senders: BTreeMap<RaftId, NodeId>,
     pub(crate) raw: RawNode<Storage<R>>,
     /// The hard state last appended to the journal, possibly not yet synced.
     pub(crate) hard: HardState,
     /// The last entry applied.
     pub(crate) applied: Index,
     /// Journal position of this group's last append.
-    pub(crate) last_put: Lsn,
+    pub(crate) last_lsn: Lsn,
     /// Entry bytes appended since the replica was opened.
-    pub(crate) put_bytes: u64,
+    pub(crate) appended_bytes: u64,
     /// Messages waiting for a sync, in journal order.
-    pub(crate) promises: VecDeque<Promise>,
+    pub(crate) pending_syncs: VecDeque<PendingSync>,
     /// Pending proposals, in index order.
     pub(crate) waiters: VecDeque<Waiter>,
     /// Pending linearizable reads.
     pub(crate) reads: Vec<Read>,
     /// Whether the replica is quiescent; see `driver/quiesce.rs`.
-    pub(crate) quiet: bool,
+    pub(crate) quiescent: bool,
     /// Ticks without activity other than heartbeats.
     pub(crate) idle_ticks: usize,
     /// Ticks since the current leadership transfer started; see `driver/transfer.rs`.
-    pub(crate) handing: Option<usize>,
+    pub(crate) transfer_ticks: Option<usize>,
     /// Suppresses redundant heartbeats; see `driver/commits.rs`.
-    pub(crate) spared: Spared,
+    pub(crate) heartbeat_filter: HeartbeatFilter,
     /// The leader lease; see `driver/leases.rs`.
     pub(crate) lease: Lease,
     /// Time of the restart, or `None` for a newly created replica.
-    pub(crate) begun: Option<Nanos>,
+    pub(crate) restarted_at: Option<Nanos>,
     was_leader: bool,
     /// The leader last reported to the driver.
-    followed: Option<Followed>,
+    reported_leader: Option<LeaderInfo>,
     seed: u64,
     /// A term, and the ticks that replace the random part of the election timeout in that term.
-    hurried: Option<(u64, usize)>,
+    timeout_override: Option<(u64, usize)>,
 }
 
 impl<R: Rt> Replica<R> {
@@ -93,55 +93,55 @@ impl<R: Rt> Replica<R> {
         let mut this = Self {
             group,
             members,
-            heard: BTreeMap::new(),
+            unknown_senders: BTreeMap::new(),
             raw,
             hard: found.hard,
             applied,
-            last_put: Lsn(0),
-            put_bytes: 0,
-            promises: VecDeque::new(),
+            last_lsn: Lsn(0),
+            appended_bytes: 0,
+            pending_syncs: VecDeque::new(),
             waiters: VecDeque::new(),
             reads: Vec::new(),
-            quiet: false,
+            quiescent: false,
             idle_ticks: 0,
-            handing: None,
-            spared: Spared::default(),
+            transfer_ticks: None,
+            heartbeat_filter: HeartbeatFilter::default(),
             lease: Lease::default(),
-            begun: None,
+            restarted_at: None,
             was_leader: false,
-            followed: None,
-            hurried: None,
+            reported_leader: None,
+            timeout_override: None,
             seed,
         };
-        this.settle_timeout();
+        this.set_election_timeout();
         Ok(this)
     }
 
     /// Runs `action` on the Raft node, then restores the deterministic election timeout in case Raft drew a random one.
-    pub(crate) fn ask<T>(&mut self, ask: impl FnOnce(&mut RawNode<Storage<R>>) -> T) -> T {
-        let answer = ask(&mut self.raw);
-        self.settle_timeout();
-        answer
+    pub(crate) fn with_raft<T>(&mut self, action: impl FnOnce(&mut RawNode<Storage<R>>) -> T) -> T {
+        let result = action(&mut self.raw);
+        self.set_election_timeout();
+        result
     }
 
-    fn settle_timeout(&mut self) {
+    fn set_election_timeout(&mut self) {
         let raft = &mut self.raw.raft;
         let (min, span) = (raft.election_timeout(), raft.election_timeout() as u64);
         let drawn = scatter(self.seed ^ scatter(self.members.me ^ scatter(raft.term))) % span;
-        let after = self.hurried.filter(|(term, _)| *term == raft.term).map_or(drawn as usize, |(_, ticks)| ticks);
+        let after = self.timeout_override.filter(|(term, _)| *term == raft.term).map_or(drawn as usize, |(_, ticks)| ticks);
         raft.set_randomized_election_timeout(min + after);
     }
 
     /// Shortens the election timeout because the leader is known to be down.
     ///
     /// The replica grants votes from now on. A voter campaigns after `first` ticks, plus `stagger` ticks for each surviving voter with a lower id.
-    pub(crate) fn hurry(&mut self, first: usize, turn: usize) {
+    pub(crate) fn shorten_election_timeout(&mut self, first: usize, stagger: usize) {
         let raft = &mut self.raw.raft;
         let ended = raft.leader_id;
         let before = self.members.conf.voters.iter().filter(|id| **id != ended && **id < self.members.me).count();
         raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout());
-        self.hurried = Some((raft.term, (first + before * turn).min(raft.election_timeout() - 1)));
-        self.settle_timeout();
+        self.timeout_override = Some((raft.term, (first + before * stagger).min(raft.election_timeout() - 1)));
+        self.set_election_timeout();
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -149,7 +149,7 @@ impl<R: Rt> Replica<R> {
     }
 
     /// Returns whether the group has no other known member.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_sole_member(&self) -> bool {
         self.members.nodes.len() <= 1
     }
 
@@ -160,7 +160,7 @@ impl<R: Rt> Replica<R> {
 
     /// Returns a replica's node, from the membership or from its messages.
     pub(crate) fn node_of(&self, id: RaftId) -> Option<NodeId> {
-        self.members.nodes.get(&id).or_else(|| self.heard.get(&id)).copied()
+        self.members.nodes.get(&id).or_else(|| self.unknown_senders.get(&id)).copied()
     }
 
     pub(crate) fn term(&self) -> Term {
@@ -168,12 +168,12 @@ impl<R: Rt> Replica<R> {
     }
 
     /// Records the node from which a replica sent a message.
-    pub(crate) fn hear(&mut self, from: RaftId, node: NodeId) {
+    pub(crate) fn record_sender(&mut self, from: RaftId, node: NodeId) {
         if self.members.nodes.get(&from) != Some(&node) {
-            if self.heard.len() >= HEARD_MAX {
-                self.heard.clear();
+            if self.unknown_senders.len() >= UNKNOWN_SENDERS_MAX {
+                self.unknown_senders.clear();
             }
-            self.heard.insert(from, node);
+            self.unknown_senders.insert(from, node);
         }
     }
 
@@ -182,16 +182,16 @@ impl<R: Rt> Replica<R> {
         let group = self.group;
         messages.into_iter().filter_map(move |message| {
             let node = self.node_of(message.to)?;
-            Some((node, Envelope { group, said: Said::Raft(message) }))
+            Some((node, Envelope { group, payload: Payload::Raft(message) }))
         })
     }
 
     /// Completes the proposals whose entries are applied. `waited` receives each latency, and `term_of` looks up an entry's term.
-    pub(crate) fn tell_applied(&mut self, now: Nanos, term_of: impl Fn(Index) -> Option<Term>, mut waited: impl FnMut(Nanos)) {
+    pub(crate) fn notify_applied(&mut self, now: Nanos, term_of: impl Fn(Index) -> Option<Term>, mut waited: impl FnMut(Nanos)) {
         while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.index <= self.applied) {
-            let outcome = if term_of(waiter.index) == Some(waiter.term) { Ok(()) } else { Err(Lost) };
+            let outcome = if term_of(waiter.index) == Some(waiter.term) { Ok(()) } else { Err(OutcomeUnknown) };
             // The caller may have dropped the receiver.
-            let _ = waiter.tell.send(outcome);
+            let _ = waiter.reply.send(outcome);
             waited(now.saturating_sub(waiter.began));
         }
     }
@@ -203,28 +203,28 @@ impl<R: Rt> Replica<R> {
         let (led, leads) = (self.was_leader, self.is_leader());
         self.was_leader = leads;
         match (led, leads) {
-            (true, false) if self.handing.is_some() => self.reads.clear(),
-            (true, false) => self.lose_waiters(),
+            (true, false) if self.transfer_ticks.is_some() => self.reads.clear(),
+            (true, false) => self.fail_waiters(),
             // Waiters left from an earlier term as leader would break the index order.
             (false, true) => {
-                self.lose_proposals();
-                self.spared = Spared::default();
+                self.fail_proposals();
+                self.heartbeat_filter = HeartbeatFilter::default();
             }
             _ => {}
         }
         let follows = self.leader().map(|leader| (leader, self.term(), self.node_of(leader)));
-        std::mem::replace(&mut self.followed, follows) != follows
+        std::mem::replace(&mut self.reported_leader, follows) != follows
     }
 
-    pub(crate) fn lose_waiters(&mut self) {
-        self.lose_proposals();
+    pub(crate) fn fail_waiters(&mut self) {
+        self.fail_proposals();
         // Dropping the senders fails the reads.
         self.reads.clear();
     }
 
-    fn lose_proposals(&mut self) {
+    fn fail_proposals(&mut self) {
         for waiter in self.waiters.drain(..) {
-            let _ = waiter.tell.send(Err(Lost));
+            let _ = waiter.reply.send(Err(OutcomeUnknown));
         }
     }
 }

@@ -3,7 +3,7 @@
 //! No call blocks. Unapplied entries are never flushed, so they stay in memory. Entries that a follower needs from segments become a [`CatchUpRead`]: the driver reads them and Raft retries. A large in-memory backlog ([`Storage::lags`]) takes the same path, so that the driver can throttle it. For deleted entries the driver takes a snapshot, and Raft retries as well. Raft never stores a snapshot itself; see `driver/snapshot_receive.rs`.
 
 use crate::{
-    driver::lag::{LAG_BYTES_MAX, Progress},
+    driver::catch_up::{CATCH_UP_BYTES_MAX, Progress},
     members::{BadMembers, Membership},
 };
 use bytes::{BufMut, BytesMut};
@@ -25,11 +25,11 @@ pub struct Storage<R: Rt> {
     log: Log<R>,
     group: GroupId,
     state: RaftState,
-    lag: RefCell<Lag>,
+    catch_up: RefCell<CatchUp>,
 }
 
 /// A request to read entries for a lagging follower.
-pub(crate) struct Wanted {
+pub(crate) struct CatchUpRead {
     /// Index of the first entry.
     pub(crate) low: Index,
     /// Approximate size limit.
@@ -58,16 +58,16 @@ impl Offer {
 
 /// Catch-up state for lagging followers.
 #[derive(Default)]
-struct Lag {
-    wanted: Vec<Wanted>,
+struct CatchUp {
+    wanted: Vec<CatchUpRead>,
     /// Tracks which followers gain on the log end.
     progress: Progress,
     /// Start indexes of the reads in flight.
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
     /// Result of a read, kept while it is delivered to Raft.
     fetched: Vec<Entry>,
     /// Highest index known to be deleted.
-    gone: u64,
+    compacted: u64,
     /// The available snapshot, if any.
     offer: Option<Offer>,
     wants_snapshot: bool,
@@ -86,43 +86,43 @@ impl<R: Rt> Storage<R> {
         log.commit(group, committed);
         let hard = HardState { term: found.hard.term.0, vote: found.hard.vote, commit: committed.0, ..HardState::default() };
         let state = RaftState::new(hard, members.conf.clone());
-        Ok((Self { log, group, state, lag: RefCell::default() }, members, committed))
+        Ok((Self { log, group, state, catch_up: RefCell::default() }, members, committed))
     }
 
     /// Takes the catch-up reads requested since the last call.
-    pub(crate) fn take_wanted(&self) -> Vec<Wanted> {
-        std::mem::take(&mut self.lag.borrow_mut().wanted)
+    pub(crate) fn take_catch_up_reads(&self) -> Vec<CatchUpRead> {
+        std::mem::take(&mut self.catch_up.borrow_mut().wanted)
     }
 
     /// Stores the entries read from `low` on. `None` means that they were deleted.
     pub(crate) fn fetched(&self, low: Index, entries: Option<Vec<log::Entry>>) {
-        let lag = &mut *self.lag.borrow_mut();
+        let catch_up = &mut *self.catch_up.borrow_mut();
         match entries {
-            Some(entries) => lag.fetched = entries.into_iter().map(to_raft).collect(),
-            None => lag.gone = lag.gone.max(low.0),
+            Some(entries) => catch_up.fetched = entries.into_iter().map(to_raft).collect(),
+            None => catch_up.compacted = catch_up.compacted.max(low.0),
         }
     }
 
     /// See [`Progress::gains`].
-    pub(crate) fn gains(&self, now: Nanos, piece: (Index, u64), bytes: u64, written: u64) -> bool {
-        self.lag.borrow_mut().progress.gains(now, piece, bytes, written)
+    pub(crate) fn gains(&self, now: Nanos, chunk: (Index, u64), bytes: u64, written: u64) -> bool {
+        self.catch_up.borrow_mut().progress.gains(now, chunk, bytes, written)
     }
 
     /// Returns whether a follower has needed a new snapshot since the last call.
     pub(crate) fn wants_snapshot(&self) -> bool {
-        std::mem::take(&mut self.lag.borrow_mut().wants_snapshot)
+        std::mem::take(&mut self.catch_up.borrow_mut().wants_snapshot)
     }
 
     /// Sets or clears the available snapshot.
     pub(crate) fn offer(&self, offer: Option<Offer>) {
-        self.lag.borrow_mut().offer = offer;
+        self.catch_up.borrow_mut().offer = offer;
     }
 
     /// Ends the read at `low` after it was delivered to Raft or failed.
-    pub(crate) fn forget(&self, low: Index) {
-        let lag = &mut *self.lag.borrow_mut();
-        lag.under_way.remove(&low.0);
-        lag.fetched = Vec::new();
+    pub(crate) fn finish_read(&self, low: Index) {
+        let catch_up = &mut *self.catch_up.borrow_mut();
+        catch_up.in_flight.remove(&low.0);
+        catch_up.fetched = Vec::new();
     }
 
     /// Returns whether more than one chunk from `low` on is committed, so that no write waits for this follower.
@@ -130,25 +130,25 @@ impl<R: Rt> Storage<R> {
     /// Such a backlog is throttled even if it is in memory: sending tens of megabytes at once would take disk and CPU from the replicas that writes do wait for.
     fn lags(&self, low: u64) -> bool {
         let Some(committed) = self.log.committed_of(self.group).filter(|committed| low <= committed.0) else { return false };
-        let piece = self.log.entries_in_memory(self.group, Index(low), committed, LAG_BYTES_MAX);
-        piece.is_some_and(|piece| piece.last().is_some_and(|last| last.index < committed))
+        let chunk = self.log.entries_in_memory(self.group, Index(low), committed, CATCH_UP_BYTES_MAX);
+        chunk.is_some_and(|chunk| chunk.last().is_some_and(|last| last.index < committed))
     }
 
     /// Returns the entries of a completed catch-up read, or requests such a read.
-    fn lagging(&self, low: u64, high: u64, max_size: Option<u64>, context: GetEntriesContext) -> Result<Vec<Entry>> {
-        let lag = &mut *self.lag.borrow_mut();
-        if low <= lag.gone {
+    fn catch_up_entries(&self, low: u64, high: u64, max_size: Option<u64>, context: GetEntriesContext) -> Result<Vec<Entry>> {
+        let catch_up = &mut *self.catch_up.borrow_mut();
+        if low <= catch_up.compacted {
             return Err(Error::Store(StorageError::Compacted));
         }
-        if let Some(at) = lag.fetched.iter().position(|entry| entry.index == low) {
-            return Ok(lag.fetched[at..].iter().take_while(|entry| entry.index < high).cloned().collect());
+        if let Some(at) = catch_up.fetched.iter().position(|entry| entry.index == low) {
+            return Ok(catch_up.fetched[at..].iter().take_while(|entry| entry.index < high).cloned().collect());
         }
         if !context.can_async() {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        if lag.under_way.len() < FETCHES_MAX && lag.under_way.insert(low) {
+        if catch_up.in_flight.len() < FETCHES_MAX && catch_up.in_flight.insert(low) {
             let bytes_max = max_size.and_then(|max| usize::try_from(max).ok()).unwrap_or(FETCH_BYTES);
-            lag.wanted.push(Wanted { low: Index(low), bytes_max, context });
+            catch_up.wanted.push(CatchUpRead { low: Index(low), bytes_max, context });
         }
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
@@ -206,9 +206,9 @@ impl<R: Rt> raft::Storage for Storage<R> {
 
     fn entries(&self, low: u64, high: u64, max_size: impl Into<Option<u64>>, context: GetEntriesContext) -> Result<Vec<Entry>> {
         let max_size = max_size.into();
-        let is_away = self.log.first_in_memory(self.group).is_some_and(|first| low < first.0);
-        if is_away || (context.can_async() && self.lags(low)) {
-            return self.lagging(low, high, max_size, context);
+        let is_on_disk = self.log.first_in_memory(self.group).is_some_and(|first| low < first.0);
+        if is_on_disk || (context.can_async() && self.lags(low)) {
+            return self.catch_up_entries(low, high, max_size, context);
         }
         let bytes_max = max_size.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
         let found = self.log.entries_in_memory(self.group, Index(low), Index(high - 1), bytes_max);
@@ -217,13 +217,13 @@ impl<R: Rt> raft::Storage for Storage<R> {
 
     fn term(&self, index: u64) -> Result<u64> {
         // A follower that installed the offered snapshot resumes after its last entry, which the leader may have deleted since. Without that entry's term, the same snapshot would be offered forever.
-        let offered = || self.lag.borrow().offer.as_ref().filter(|offer| offer.index.0 == index).map(|offer| offer.term);
+        let offered = || self.catch_up.borrow().offer.as_ref().filter(|offer| offer.index.0 == index).map(|offer| offer.term);
         let term = self.log.term_of(self.group, Index(index)).or_else(offered).ok_or(Error::Store(StorageError::Unavailable))?;
         Ok(term.0)
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.lag.borrow().gone + 1)
+        Ok(self.catch_up.borrow().compacted + 1)
     }
 
     fn last_index(&self) -> Result<u64> {
@@ -231,11 +231,11 @@ impl<R: Rt> raft::Storage for Storage<R> {
     }
 
     fn snapshot(&self, _: u64, to: u64) -> Result<Snapshot> {
-        let lag = &mut *self.lag.borrow_mut();
+        let catch_up = &mut *self.catch_up.borrow_mut();
         // The recipient must be a member as of the snapshot's last entry, and all later entries must still exist.
-        let fits = |offer: &&Offer| offer.index.0 >= lag.gone && offer.has(to);
-        let Some(offer) = lag.offer.as_ref().filter(fits) else {
-            lag.wants_snapshot = true;
+        let fits = |offer: &&Offer| offer.index.0 >= catch_up.compacted && offer.has(to);
+        let Some(offer) = catch_up.offer.as_ref().filter(fits) else {
+            catch_up.wants_snapshot = true;
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
         let mut snapshot = Snapshot { data: offer.number.to_le_bytes().to_vec().into(), ..Snapshot::default() };

@@ -15,19 +15,19 @@
 //!
 //! Message types are numbered as in the `raft` crate. Local-only types and proposals (only leaders propose) are rejected. `MsgSnapshot` offers a snapshot: `index` and `log term` identify its last entry, and `reject hint` holds its number. The follower then requests its chunks; see [`Payload`]. `MsgBeat`, local-only in the `raft` crate, here means that the leader quiesces; see `driver/quiesce.rs`.
 
-mod greeting;
-mod pieces;
-pub(crate) use greeting::nothing_in_common;
-pub use greeting::{GREETING_BYTES, Greeting, MAGIC, Versions, WELCOME_BYTES, Welcome};
-pub use pieces::{PIECE_BYTES_MAX, SnapshotAsk, SnapshotEnd, SnapshotPiece};
+mod handshake;
+mod snapshot;
+pub(crate) use handshake::version_mismatch;
+pub use handshake::{HANDSHAKE_BYTES, Handshake, MAGIC, Versions, HANDSHAKE_REPLY_BYTES, HandshakeReply};
+pub use snapshot::{CHUNK_BYTES_MAX, SnapshotRequest, SnapshotEnd, SnapshotChunk};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_runtime::{
     GroupId,
-    codec::{Reader, Short},
+    codec::{Reader, UnexpectedEof},
     limits::{BATCH_BYTES_LIMIT, FRAME_BYTES_MAX},
 };
-use pieces::Head;
+use snapshot::Head;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 
 /// Bytes before a frame's messages.
@@ -41,11 +41,11 @@ const COPIED_BYTES_MAX: usize = 1024;
 /// Fraction of the frame (numerator, denominator) below which a message's payloads are copied out.
 ///
 /// Payloads stay in memory for a long time and would pin the other messages of the frame. The payloads of one message are freed together.
-const KEPT_PART: (usize, usize) = (3, 4);
+const ZERO_COPY_FRACTION_MIN: (usize, usize) = (3, 4);
 /// Maximum size of a read index request id.
 const READ_BYTES_MAX: usize = 64;
 /// Maximum number of entries preallocated when decoding a message.
-const ENTRIES_AT_ONCE: usize = 16;
+const ENTRIES_PREALLOCATED_MAX: usize = 16;
 /// Maximum frame size, in bytes. Senders end a frame earlier, after the message that reaches [`CUT_BYTES`].
 pub const BYTES_MAX: usize = FRAME_BYTES_MAX;
 /// Frame size, in bytes, at which no further message is added.
@@ -57,18 +57,18 @@ pub struct Envelope {
     /// The group.
     pub group: GroupId,
     /// The message.
-    pub said: Said,
+    pub payload: Payload,
 }
 
 /// Content of a message between replicas.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Said {
+pub enum Payload {
     /// A Raft message. A snapshot offer carries the index and term of its last entry, and the snapshot number as 8 little-endian bytes of data. The membership is not sent.
     Raft(Message),
     /// A request for a snapshot chunk, or a keepalive for the transfer.
-    Ask(SnapshotAsk),
+    Request(SnapshotRequest),
     /// A snapshot chunk.
-    Piece(SnapshotPiece),
+    Chunk(SnapshotChunk),
     /// The end of a snapshot transfer, successful or not.
     End(SnapshotEnd),
 }
@@ -77,7 +77,7 @@ pub enum Said {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
     /// The sender's incarnation: a random number whose lowest bit is set if the sender honours leader leases (`driver/leases.rs`).
-    pub life: u64,
+    pub incarnation: u64,
     /// The messages of the sender's replicas.
     pub envelopes: Vec<Envelope>,
 }
@@ -86,10 +86,10 @@ impl Envelope {
     /// Returns the encoded size in bytes.
     #[must_use]
     pub fn frame_bytes(&self) -> usize {
-        let message = match &self.said {
-            Said::Raft(message) => message,
-            Said::Piece(piece) => return MESSAGE_BYTES + piece.data.len(),
-            Said::Ask(_) | Said::End(_) => return MESSAGE_BYTES,
+        let message = match &self.payload {
+            Payload::Raft(message) => message,
+            Payload::Chunk(chunk) => return MESSAGE_BYTES + chunk.data.len(),
+            Payload::Request(_) | Payload::End(_) => return MESSAGE_BYTES,
         };
         let entries: usize = message.entries.iter().map(|e| ENTRY_BYTES + e.data.len()).sum();
         MESSAGE_BYTES + message.context.len() + entries
@@ -101,7 +101,7 @@ impl Envelope {
 pub enum WireError {
     /// The message is truncated.
     #[error("truncated peer message: {0}")]
-    Short(#[from] Short),
+    Short(#[from] UnexpectedEof),
     /// The data was corrupted in transit.
     #[error("a peer's frame has checksum {found:#010x}, expected {expected:#010x}")]
     Checksum {
@@ -112,39 +112,39 @@ pub enum WireError {
     },
     /// The message is malformed.
     #[error("malformed peer message: {0}")]
-    Shape(String),
+    Malformed(String),
     /// The cluster, node or protocol version does not match.
     #[error("unexpected or incompatible peer: {0}")]
-    Stranger(String),
+    UnexpectedPeer(String),
 }
 
 /// Encodes a frame as a sequence of buffers to be sent in order.
 #[must_use]
-pub fn encode(life: u64, envelopes: &[Envelope]) -> Vec<Bytes> {
-    let mut pieces = Pieces::default();
-    pieces.open.put_bytes(0, HEAD_BYTES);
-    for Envelope { group, said } in envelopes {
-        match said {
-            Said::Raft(message) => pieces.put_message(*group, message),
-            Said::Ask(ask) => ask.head().put(*group, &mut pieces.open),
-            Said::End(end) => end.head().put(*group, &mut pieces.open),
-            Said::Piece(piece) => {
-                piece.head().put(*group, &mut pieces.open);
-                pieces.put_payload(&piece.data);
+pub fn encode(incarnation: u64, envelopes: &[Envelope]) -> Vec<Bytes> {
+    let mut builder = FrameBuilder::default();
+    builder.open.put_bytes(0, HEAD_BYTES);
+    for Envelope { group, payload } in envelopes {
+        match payload {
+            Payload::Raft(message) => builder.put_message(*group, message),
+            Payload::Request(request) => request.head().put(*group, &mut builder.open),
+            Payload::End(end) => end.head().put(*group, &mut builder.open),
+            Payload::Chunk(chunk) => {
+                chunk.head().put(*group, &mut builder.open);
+                builder.put_payload(&chunk.data);
             }
         }
     }
-    pieces.finish(envelopes.len() as u32, life)
+    builder.finish(envelopes.len() as u32, incarnation)
 }
 
 /// Builds a frame from alternating header buffers and shared payloads.
 #[derive(Default)]
-struct Pieces {
+struct FrameBuilder {
     done: Vec<Bytes>,
     open: BytesMut,
 }
 
-impl Pieces {
+impl FrameBuilder {
     fn put_message(&mut self, group: GroupId, m: &Message) {
         let mut head = Head {
             from: m.from,
@@ -157,8 +157,8 @@ impl Pieces {
             count: m.entries.len() as u32,
         };
         if m.get_msg_type() == MessageType::MsgSnapshot {
-            let (snapshot, of) = (m.get_snapshot(), m.get_snapshot().get_metadata());
-            head.numbers = [m.term, of.term, of.index, m.commit, m.commit_term, snapshot_number(snapshot)];
+            let (snapshot, metadata) = (m.get_snapshot(), m.get_snapshot().get_metadata());
+            head.numbers = [m.term, metadata.term, metadata.index, m.commit, m.commit_term, snapshot_number(snapshot)];
         }
         head.put(group, &mut self.open);
         self.open.put_slice(&m.context);
@@ -181,16 +181,16 @@ impl Pieces {
         self.done.push(data.clone());
     }
 
-    fn finish(mut self, count: u32, life: u64) -> Vec<Bytes> {
+    fn finish(mut self, count: u32, incarnation: u64) -> Vec<Bytes> {
         self.done.push(self.open.freeze());
         let len: usize = self.done.iter().map(Bytes::len).sum();
         let mut first = BytesMut::from(&self.done[0][..]);
         first[..4].copy_from_slice(&((len - 4) as u32).to_le_bytes());
         first[8..12].copy_from_slice(&count.to_le_bytes());
-        first[12..20].copy_from_slice(&life.to_le_bytes());
+        first[12..20].copy_from_slice(&incarnation.to_le_bytes());
         let mut hash = crc32fast::Hasher::new();
         hash.update(&first[8..]);
-        self.done[1..].iter().for_each(|piece| hash.update(piece));
+        self.done[1..].iter().for_each(|chunk| hash.update(chunk));
         first[4..8].copy_from_slice(&hash.finalize().to_le_bytes());
         self.done[0] = first.freeze();
         self.done
@@ -204,7 +204,7 @@ pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, WireError> {
     if (HEAD_BYTES..=BYTES_MAX).contains(&len) {
         return Ok(Some(len));
     }
-    Err(WireError::Shape(format!("frame of {len} bytes, expected {HEAD_BYTES} to {BYTES_MAX}")))
+    Err(WireError::Malformed(format!("frame of {len} bytes, expected {HEAD_BYTES} to {BYTES_MAX}")))
 }
 
 /// Reads a whole frame.
@@ -212,15 +212,15 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
     let mut r = Reader::new(frame);
     let (len, expected) = (r.u32()? as usize, r.u32()?);
     if len + 4 != frame.len() {
-        return Err(WireError::Shape(format!("frame has {} bytes but declares {}", frame.len(), len + 4)));
+        return Err(WireError::Malformed(format!("frame has {} bytes but declares {}", frame.len(), len + 4)));
     }
     let found = crc32fast::hash(&frame[8..]);
     if found != expected {
         return Err(WireError::Checksum { expected, found });
     }
-    let (count, life) = (r.u32()? as usize, r.u64()?);
+    let (count, incarnation) = (r.u32()? as usize, r.u64()?);
     if count > r.left() / MESSAGE_BYTES {
-        return Err(WireError::Shape(format!("{count} messages in {} bytes", r.left())));
+        return Err(WireError::Malformed(format!("{count} messages in {} bytes", r.left())));
     }
     // The frame size bounds `count`. Preallocating avoids repeated reallocation.
     let mut envelopes = Vec::with_capacity(count);
@@ -228,52 +228,52 @@ pub fn decode(frame: &Bytes) -> Result<Frame, WireError> {
         envelopes.push(message(&mut r, frame)?);
     }
     if r.left() > 0 {
-        return Err(WireError::Shape(format!("{} trailing bytes after the last message", r.left())));
+        return Err(WireError::Malformed(format!("{} trailing bytes after the last message", r.left())));
     }
-    Ok(Frame { life, envelopes })
+    Ok(Frame { incarnation, envelopes })
 }
 
 fn message(r: &mut Reader<'_>, frame: &Bytes) -> Result<Envelope, WireError> {
     let group = GroupId(r.u64()?);
     let head = Head::read(r)?;
-    if let Some(said) = pieces::said(&head, r, frame)? {
-        return Ok(Envelope { group, said });
+    if let Some(payload) = snapshot::decode(&head, r, frame)? {
+        return Ok(Envelope { group, payload });
     }
     let Head { from, to, numbers: [term, log_term, index, commit, commit_term, reject_hint], priority, reject, .. } = head;
     let mut m = Message { from, to, term, log_term, index, commit, commit_term, reject_hint, priority, reject, ..Message::default() };
     m.set_msg_type(type_of(head.kind)?);
     if m.get_msg_type() == MessageType::MsgSnapshot {
-        offered(&mut m)?;
+        decode_offer(&mut m)?;
     }
     let (context, entries) = (usize::from(head.context), head.count as usize);
     m.context = Bytes::copy_from_slice(r.take(context)?);
     if entries > r.left() / ENTRY_BYTES {
-        return Err(WireError::Shape(format!("{entries} entries in {} bytes", r.left())));
+        return Err(WireError::Malformed(format!("{entries} entries in {} bytes", r.left())));
     }
     // Most messages have one entry. Larger counts are not trusted for preallocation.
-    let mut read = Vec::with_capacity(entries.min(ENTRIES_AT_ONCE));
+    let mut read = Vec::with_capacity(entries.min(ENTRIES_PREALLOCATED_MAX));
     for _ in 0..entries {
         read.push(entry(r, frame)?);
     }
     m.set_entries(read.into());
     check_entries(&m)?;
     let payloads: usize = m.entries.iter().map(|entry| entry.data.len()).sum();
-    if payloads * KEPT_PART.1 < frame.len() * KEPT_PART.0 {
+    if payloads * ZERO_COPY_FRACTION_MIN.1 < frame.len() * ZERO_COPY_FRACTION_MIN.0 {
         m.entries.iter_mut().for_each(|entry| entry.data = Bytes::copy_from_slice(&entry.data));
     }
-    Ok(Envelope { group, said: Said::Raft(m) })
+    Ok(Envelope { group, payload: Payload::Raft(m) })
 }
 
 /// Builds the snapshot offer from the message's header fields.
-fn offered(m: &mut Message) -> Result<(), WireError> {
+fn decode_offer(m: &mut Message) -> Result<(), WireError> {
     if m.index == 0 || m.log_term == 0 || m.log_term > m.term || m.index > i64::MAX as u64 {
-        return Err(WireError::Shape(format!("a snapshot of entry {} of term {}, offered in term {}", m.index, m.log_term, m.term)));
+        return Err(WireError::Malformed(format!("a snapshot of entry {} of term {}, offered in term {}", m.index, m.log_term, m.term)));
     }
     let (index, term, number) = (std::mem::take(&mut m.index), std::mem::take(&mut m.log_term), std::mem::take(&mut m.reject_hint));
     let snapshot = m.mut_snapshot();
     snapshot.data = Bytes::copy_from_slice(&number.to_le_bytes());
-    let of = snapshot.mut_metadata();
-    (of.index, of.term) = (index, term);
+    let metadata = snapshot.mut_metadata();
+    (metadata.index, metadata.term) = (index, term);
     Ok(())
 }
 
@@ -288,7 +288,7 @@ fn check_entries(m: &Message) -> Result<(), WireError> {
         MessageType::MsgAppend => {
             let expected = (1..=m.entries.len() as u64).map(|n| m.index.checked_add(n));
             match m.entries.iter().zip(expected).find(|(entry, expected)| Some(entry.index) != *expected) {
-                Some((entry, _)) => Err(WireError::Shape(format!("entry {} is out of sequence in an append after entry {}", entry.index, m.index))),
+                Some((entry, _)) => Err(WireError::Malformed(format!("entry {} is out of sequence in an append after entry {}", entry.index, m.index))),
                 None => Ok(()),
             }
         }
@@ -296,9 +296,9 @@ fn check_entries(m: &Message) -> Result<(), WireError> {
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if m.entries.len() == 1 && m.entries[0].data.len() <= READ_BYTES_MAX => {
             Ok(())
         }
-        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => Err(WireError::Shape("read index message without a valid request id".into())),
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => Err(WireError::Malformed("read index message without a valid request id".into())),
         _ if m.entries.is_empty() => Ok(()),
-        other => Err(WireError::Shape(format!("entries in a message of type {}", other as u8))),
+        other => Err(WireError::Malformed(format!("entries in a message of type {}", other as u8))),
     }
 }
 
@@ -308,11 +308,11 @@ fn entry(r: &mut Reader<'_>, frame: &Bytes) -> Result<Entry, WireError> {
         0 => EntryType::EntryNormal,
         1 => EntryType::EntryConfChange,
         2 => EntryType::EntryConfChangeV2,
-        other => return Err(WireError::Shape(format!("an entry of type {other}"))),
+        other => return Err(WireError::Malformed(format!("an entry of type {other}"))),
     });
     let len = r.u32()? as usize;
     if len > BATCH_BYTES_LIMIT {
-        return Err(WireError::Shape(format!("an entry of {len} bytes")));
+        return Err(WireError::Malformed(format!("an entry of {len} bytes")));
     }
     entry.data = frame.slice_ref(r.take(len)?);
     Ok(entry)
@@ -340,7 +340,7 @@ fn type_of(n: u8) -> Result<MessageType, WireError> {
         MsgRequestPreVote,
         MsgRequestPreVoteResponse,
     ];
-    TYPES.into_iter().find(|t| *t as u8 == n).ok_or_else(|| WireError::Shape(format!("a message of type {n}")))
+    TYPES.into_iter().find(|t| *t as u8 == n).ok_or_else(|| WireError::Malformed(format!("a message of type {n}")))
 }
 
 #[cfg(test)]

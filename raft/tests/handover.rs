@@ -60,19 +60,19 @@ fn proposals_accepted_before_transfer_are_acknowledged() {
             let from = cluster.leader();
             let to = NODES.into_iter().cycle().skip_while(|node| *node != from).nth(1 + turn % 2).unwrap();
             let (driver, next) = (cluster.driver(from), cluster.driver(to));
-            let handed = async move {
+            let transfer = async move {
                 let taken: Vec<_> = (0..5).map(|_| propose(&driver).unwrap()).collect();
-                assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.hands_over(GROUP), "seed {seed}");
+                assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.is_transferring(GROUP), "seed {seed}");
                 assert!(propose(&driver).is_err(), "proposals are rejected during the transfer");
                 for proposed in taken {
                     proposed.committed().await.unwrap_or_else(|lost| panic!("seed {seed}, turn {turn}: {lost}"));
                 }
                 driver
             };
-            let driver = cluster.sim.block_on(from, |_| handed).unwrap();
+            let driver = cluster.sim.block_on(from, |_| transfer).unwrap();
             cluster.sim.run_for(SOON).unwrap();
             assert_eq!(cluster.leader(), to, "seed {seed}");
-            assert!(!driver.hands_over(GROUP), "seed {seed}: the transfer has ended");
+            assert!(!driver.is_transferring(GROUP), "seed {seed}: the transfer has ended");
             assert_eq!(driver.status(GROUP).unwrap().leader_node, Some(to), "seed {seed}");
             cluster.sim.block_on(to, |_| async move { propose(&next).unwrap().committed().await.unwrap() }).unwrap();
         }
@@ -87,8 +87,8 @@ fn transfer_to_crashed_node_times_out() {
     let driver = cluster.driver(from);
     cluster.sim.crash(to);
     cluster.drivers.borrow_mut().remove(&to);
-    assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.hands_over(GROUP));
+    assert!(driver.transfer(GROUP, id(GROUP, to)) && driver.is_transferring(GROUP));
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
-    assert!(!driver.hands_over(GROUP) && cluster.leader() == from, "the leader is unchanged");
+    assert!(!driver.is_transferring(GROUP) && cluster.leader() == from, "the leader is unchanged");
     cluster.sim.block_on(from, |_| async move { propose(&driver).unwrap().committed().await.unwrap() }).unwrap();
 }

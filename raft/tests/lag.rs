@@ -17,7 +17,7 @@ use support::{NODES, Setup, batch};
 const GROUP: GroupId = GroupId(1);
 const BATCH_BYTES: usize = 64 << 10;
 /// Time limit for catching up.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log<SimRt>, Driver<SimRt>)>>>;
 
@@ -84,7 +84,7 @@ impl Cluster {
         let (end, _) = log.end_of(GROUP).unwrap();
         let has = || self.nodes.borrow().get(&away).and_then(|(log, _)| log.end_of(GROUP)).is_some_and(|(last, _)| last >= end);
         let mut took = Duration::ZERO;
-        while !has() && took < PATIENCE {
+        while !has() && took < TIMEOUT {
             self.sim.run_for(step).unwrap();
             took += step;
         }
@@ -96,7 +96,7 @@ impl Cluster {
 fn catch_up_from_memory_is_rate_limited() {
     let bytes = 16 << 20;
     let cluster = Cluster::new(1);
-    let rate = cluster.setup.raft.lag_bytes_per_second;
+    let rate = cluster.setup.raft.catch_up_bytes_per_second;
     let took = cluster.catches_up(bytes, 0);
     assert!(took.as_secs_f64() > bytes as f64 / rate as f64, "{bytes} bytes in {took:?}");
     assert!(took.as_secs_f64() < 4.0 * bytes as f64 / rate as f64, "{bytes} bytes in {took:?}");
@@ -120,7 +120,7 @@ fn unthrottled_traffic_does_not_count_against_limit() {
     let rate = 1 << 20;
     // Writes exceed the catch-up rate, so the follower is unthrottled and nearly caught up when they end.
     let took = median(|seed| {
-        Cluster::with(seed, RaftConfig { lag_bytes_per_second: rate, ..RaftConfig::default() }).catches_up(2 << 20, 64 << 20)
+        Cluster::with(seed, RaftConfig { catch_up_bytes_per_second: rate, ..RaftConfig::default() }).catches_up(2 << 20, 64 << 20)
     });
     assert!(took < Duration::from_secs(6), "{took:?}");
 }
@@ -129,14 +129,14 @@ fn unthrottled_traffic_does_not_count_against_limit() {
 #[test]
 fn follower_accepts_the_entries_that_fit() {
     let setup = Setup::default();
-    let log = LogConfig { flush_bytes_max: 256 << 10, unsynced_bytes_max: 512 << 10, ..setup.log.clone() };
-    let raft = RaftConfig { lag_bytes_per_second: 256 << 20, ..RaftConfig::default() };
+    let log = LogConfig { commit_bytes_max: 256 << 10, unsynced_bytes_max: 512 << 10, ..setup.log.clone() };
+    let raft = RaftConfig { catch_up_bytes_per_second: 256 << 20, ..RaftConfig::default() };
     assert!(raft.message_bytes_max > log.unsynced_bytes_max);
     let took = median(|seed| {
         let cluster = Cluster::of(seed, Setup { log: log.clone(), raft: raft.clone(), ..setup.clone() });
         let took = cluster.catches_up(8 << 20, 0);
         let counters: Vec<Counters> = cluster.nodes.borrow().values().map(|(_, driver)| driver.counters()).collect();
-        assert!(counters.iter().all(|c| c.begun_anew == 0), "seed {seed}: a replica restarted instead of waiting for capacity");
+        assert!(counters.iter().all(|c| c.restarts == 0), "seed {seed}: a replica restarted instead of waiting for capacity");
         assert!(counters.iter().any(|c| c.refused > 0), "seed {seed}: no entry was rejected, so the test is vacuous");
         took
     });

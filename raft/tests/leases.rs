@@ -7,7 +7,7 @@ mod support;
 use millpond_batch::Header;
 use millpond_raft::{Driver, RaftConfig};
 use millpond_runtime::{
-    GroupId, NodeId, Rt, Share,
+    GroupId, NodeId, Rt, SchedulingClass,
     sim::{FaultPlan, Sim, SimConfig, SimRt},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
@@ -22,23 +22,23 @@ type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver<SimRt>>>>;
 struct Cluster {
     sim: Sim,
     drivers: Drivers,
-    keep: Vec<NodeId>,
+    lease_nodes: Vec<NodeId>,
 }
 
 impl Cluster {
     /// Starts a cluster with leases enabled on `lease_nodes` and waits for a leader. Clocks drift by up to 5%.
-    fn new(seed: u64, keep: &[NodeId]) -> Self {
+    fn new(seed: u64, lease_nodes: &[NodeId]) -> Self {
         let faults = FaultPlan { mono_drift: 0.05, ..FaultPlan::none() };
-        let this = Self { sim: Sim::new(SimConfig { seed, faults }), drivers: Rc::default(), keep: keep.to_vec() };
+        let this = Self { sim: Sim::new(SimConfig { seed, faults }), drivers: Rc::default(), lease_nodes: lease_nodes.to_vec() };
         NODES.iter().for_each(|me| this.boot(*me));
         this.sim.run_for(Duration::from_secs(3)).unwrap();
         this
     }
 
     fn boot(&self, me: NodeId) {
-        let keeps = self.keep.contains(&me).then_some(11);
+        let drift = self.lease_nodes.contains(&me).then_some(11);
         // Quiescence is off, so that only a partitioned replica times out on the leader.
-        let raft = RaftConfig { lease_drift_percent: keeps, quiet_ticks: usize::MAX, prompt_below: u64::MAX, ..RaftConfig::default() };
+        let raft = RaftConfig { lease_drift_percent: drift, quiesce_ticks: usize::MAX, eager_commit_below: u64::MAX, ..RaftConfig::default() };
         let drivers = Rc::clone(&self.drivers);
         Setup { raft, ..Setup::default() }.boot(&self.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
     }
@@ -61,8 +61,8 @@ impl Cluster {
     fn reads(&self, node: NodeId) -> bool {
         let (driver, before) = (self.driver(node), self.driver(node).counters().lease_reads);
         let read = driver.clone();
-        let answered = self.sim.block_on(node, |_| async move { read.read_index(GROUP).await }).unwrap();
-        assert!(answered.is_ok(), "the read succeeds");
+        let result = self.sim.block_on(node, |_| async move { read.read_index(GROUP).await }).unwrap();
+        assert!(result.is_ok(), "the read succeeds");
         driver.counters().lease_reads > before
     }
 
@@ -70,7 +70,7 @@ impl Cluster {
     fn reads_by_lease_beside_another(&self, old: NodeId, seed: u64) -> bool {
         let driver = self.driver(old);
         let (leased, read) = (driver.counters().lease_reads, driver.clone());
-        driver.rt().spawn("reads", Share::Serve, async move {
+        driver.rt().spawn("reads", SchedulingClass::Serve, async move {
             let _ = read.read_index(GROUP).await;
         });
         let others = self.leaders().into_iter().any(|node| node != old);
@@ -116,18 +116,18 @@ fn lease_read_sees_everything_followers_applied() {
         }
         let (known, driver, before) = (known(), cluster.driver(leader), cluster.driver(leader).counters().lease_reads);
         let read = driver.clone();
-        let told = cluster.sim.block_on(leader, |_| async move { read.read_index(GROUP).await }).unwrap();
-        assert!(told.unwrap() >= known, "seed {seed}: followers have applied {known}, but the leader returned {told:?}");
+        let index = cluster.sim.block_on(leader, |_| async move { read.read_index(GROUP).await }).unwrap();
+        assert!(index.unwrap() >= known, "seed {seed}: followers have applied {known}, but the leader returned {index:?}");
         assert!(driver.counters().lease_reads > before, "seed {seed}: the lease was not used, so the test is vacuous");
     }
 }
 
 #[test]
 fn leases_require_support_on_all_nodes() {
-    for keep in [&NODES[..0], &NODES[..1], &NODES[1..]] {
-        let cluster = Cluster::new(2, keep);
+    for lease_nodes in [&NODES[..0], &NODES[..1], &NODES[1..]] {
+        let cluster = Cluster::new(2, lease_nodes);
         let leader = cluster.leader();
-        assert!((0..10).all(|_| !cluster.reads(leader)), "{keep:?}");
+        assert!((0..10).all(|_| !cluster.reads(leader)), "{lease_nodes:?}");
     }
 }
 
@@ -168,7 +168,7 @@ fn leadership_transfer_revokes_lease() {
     let driver = cluster.driver(from);
     assert!(driver.transfer(GROUP, id(GROUP, to)));
     cluster.sim.run_for(Duration::from_secs(2)).unwrap();
-    assert!(!driver.hands_over(GROUP), "the transfer timed out");
+    assert!(!driver.is_transferring(GROUP), "the transfer timed out");
     if cluster.leader() == from {
         assert!((0..5).all(|_| !cluster.reads(from)), "the transfer message may still be delivered");
     }
@@ -181,22 +181,22 @@ fn restarted_replica_waits_before_voting() {
         let cluster = Cluster::new(seed, &NODES);
         let old = cluster.leader();
         let others: Vec<NodeId> = NODES.into_iter().filter(|node| *node != old).collect();
-        let (lonely, young) = (others[0], others[1]);
+        let (partitioned, restarted) = (others[0], others[1]);
         let cut = |other: NodeId| {
             cluster.sim.cut(old, other);
             cluster.sim.cut(other, old);
         };
-        cut(lonely);
+        cut(partitioned);
         cluster.sim.run_for(Duration::from_secs(2)).unwrap();
         cluster.reads(old);
-        cut(young);
-        cluster.sim.crash(young);
-        cluster.drivers.borrow_mut().remove(&young);
-        cluster.sim.restart(young);
-        cluster.boot(young);
+        cut(restarted);
+        cluster.sim.crash(restarted);
+        cluster.drivers.borrow_mut().remove(&restarted);
+        cluster.sim.restart(restarted);
+        cluster.boot(restarted);
         for _ in 0..400 {
             // Campaign as a node does when it needs a leader immediately.
-            cluster.driver(lonely).campaign(GROUP);
+            cluster.driver(partitioned).campaign(GROUP);
             if cluster.reads_by_lease_beside_another(old, seed) {
                 break;
             }

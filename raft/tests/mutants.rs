@@ -38,10 +38,10 @@ fn every_mutant_applies_and_has_a_description() {
             first.ends_with('.') && first.contains(' ') && !first.contains('|'),
             "{name} does not begin with what is broken: {first:?}"
         );
-        let changed = git_apply(patch, "--numstat").unwrap_or_else(|said| panic!("{name} is no patch: {said}"));
+        let changed = git_apply(patch, "--numstat").unwrap_or_else(|stderr| panic!("{name} is no patch: {stderr}"));
         let files: Vec<&str> = changed.lines().filter_map(|line| line.split('\t').nth(2)).collect();
-        let is_ours = |file: &&str| ["log/src/", "raft/src/"].iter().any(|room| file.starts_with(room));
+        let is_ours = |file: &&str| ["log/src/", "raft/src/"].iter().any(|dir| file.starts_with(dir));
         assert!(!files.is_empty() && files.iter().all(is_ours), "{name} changes {files:?}");
-        git_apply(patch, "--check").unwrap_or_else(|said| panic!("{name} does not apply any more: {said}"));
+        git_apply(patch, "--check").unwrap_or_else(|stderr| panic!("{name} does not apply any more: {stderr}"));
     }
 }

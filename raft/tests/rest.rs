@@ -7,7 +7,7 @@ mod support;
 use millpond_batch::Header;
 use millpond_raft::{
     Driver, RaftConfig, Status,
-    wire::{Envelope, Said, encode},
+    wire::{Envelope, Payload, encode},
 };
 use millpond_runtime::{
     CoreId, GroupId, NodeId, Rt,
@@ -32,15 +32,15 @@ struct Cluster {
 
 impl Cluster {
     /// Starts a cluster and waits until all groups are quiescent.
-    fn at_rest(seed: u64) -> Self {
+    fn quiescent(seed: u64) -> Self {
         let this = Self { sim: Sim::new(SimConfig { seed, faults: FaultPlan::none() }), drivers: Rc::default() };
         NODES.iter().for_each(|node| this.boot(*node));
-        this.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiet));
+        this.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiescent));
         this
     }
 
     fn boot(&self, me: NodeId) {
-        let raft = RaftConfig { prompt_below: 1, ..RaftConfig::default() };
+        let raft = RaftConfig { eager_commit_below: 1, ..RaftConfig::default() };
         let (setup, drivers) = (Setup { groups: GROUPS, raft, ..Setup::default() }, Rc::clone(&self.drivers));
         setup.boot(&self.sim, me, move |_, driver| drop(drivers.borrow_mut().insert(me, driver)));
     }
@@ -50,7 +50,7 @@ impl Cluster {
         self.drivers.borrow_mut().remove(&node);
     }
 
-    fn stands(&self) -> Vec<Status> {
+    fn statuses(&self) -> Vec<Status> {
         let drivers = self.drivers.borrow();
         drivers.values().flat_map(|driver| groups().filter_map(|group| driver.status(group))).collect()
     }
@@ -59,7 +59,7 @@ impl Cluster {
         let step = Duration::from_millis(100);
         for _ in 0..how_long.as_millis() / step.as_millis() {
             self.sim.run_for(step).unwrap();
-            let all = self.stands();
+            let all = self.statuses();
             if all.len() as u64 == GROUPS * self.drivers.borrow().len() as u64 && holds(&all) {
                 return;
             }
@@ -108,25 +108,25 @@ fn all_led(all: &[Status]) -> bool {
 
 #[test]
 fn quiescent_groups_send_nothing_and_wake_on_write() {
-    let cluster = Cluster::at_rest(1);
+    let cluster = Cluster::quiescent(1);
     let before = cluster.messages();
     cluster.sim.run_for(Duration::from_secs(60)).unwrap();
     assert_eq!(cluster.messages(), before);
-    assert!(cluster.stands().iter().all(|status| status.quiet));
+    assert!(cluster.statuses().iter().all(|status| status.quiescent));
     cluster.writes();
     assert!(cluster.messages() >= before + 2 * GROUPS);
-    cluster.within(Duration::from_secs(5), "all groups quiesce again", |all| all.iter().all(|status| status.quiet));
+    cluster.within(Duration::from_secs(5), "all groups quiesce again", |all| all.iter().all(|status| status.quiescent));
 }
 
 /// An occasional write costs two appends, two responses, and two quiesce messages that carry the commit index. No heartbeats are exchanged.
 #[test]
 fn isolated_entry_costs_six_messages() {
-    let cluster = Cluster::at_rest(1);
+    let cluster = Cluster::quiescent(1);
     let before = cluster.messages();
     cluster.writes();
     cluster.sim.run_for(Duration::from_millis(100)).unwrap();
-    let all = cluster.stands();
-    assert!(all.iter().all(|status| status.quiet), "a group quiesces once its followers know the commit index");
+    let all = cluster.statuses();
+    assert!(all.iter().all(|status| status.quiescent), "a group quiesces once its followers know the commit index");
     let applied = |node: NodeId| {
         let driver = cluster.drivers.borrow()[&node].clone();
         groups().map(|group| driver.status(group).unwrap().applied).collect::<Vec<_>>()
@@ -139,7 +139,7 @@ fn isolated_entry_costs_six_messages() {
 /// Under continuous writes the next append carries the commit index, and heartbeats are rare.
 #[test]
 fn busy_group_sends_few_heartbeats() {
-    let cluster = Cluster::at_rest(10);
+    let cluster = Cluster::quiescent(10);
     let node = cluster.busiest();
     let (driver, group) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node)[0]);
     let write = |driver: Driver<SimRt>| async move {
@@ -164,7 +164,7 @@ fn busy_group_sends_few_heartbeats() {
 
 #[test]
 fn quiescent_groups_detect_crashed_leader() {
-    let cluster = Cluster::at_rest(2);
+    let cluster = Cluster::quiescent(2);
     let node = cluster.busiest();
     assert!(!cluster.leads(node).is_empty());
     cluster.down(node);
@@ -174,7 +174,7 @@ fn quiescent_groups_detect_crashed_leader() {
 
 #[test]
 fn quiescent_groups_detect_quickly_restarted_leader() {
-    let cluster = Cluster::at_rest(3);
+    let cluster = Cluster::quiescent(3);
     let node = cluster.busiest();
     cluster.down(node);
     cluster.sim.restart(node);
@@ -187,7 +187,7 @@ fn quiescent_groups_detect_quickly_restarted_leader() {
 
 #[test]
 fn quiescent_groups_detect_stalled_leader() {
-    let cluster = Cluster::at_rest(4);
+    let cluster = Cluster::quiescent(4);
     let node = cluster.busiest();
     let led = cluster.leads(node);
     cluster.sim.node(node).pause(CoreId(0), Duration::from_secs(5));
@@ -201,7 +201,7 @@ fn quiescent_groups_detect_stalled_leader() {
 /// The leader replica breaks or is closed while its node stays up.
 #[test]
 fn quiescent_group_detects_closed_leader() {
-    let cluster = Cluster::at_rest(8);
+    let cluster = Cluster::quiescent(8);
     let node = cluster.busiest();
     let (driver, group) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node)[0]);
     driver.close(group);
@@ -217,7 +217,7 @@ fn quiescent_group_detects_closed_leader() {
 /// Closing one replica must not affect the other groups on its node.
 #[test]
 fn closing_a_replica_keeps_leaders_of_other_groups() {
-    let cluster = Cluster::at_rest(12);
+    let cluster = Cluster::quiescent(12);
     let node = cluster.busiest();
     let (driver, led) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node));
     let terms = || led.iter().skip(1).map(|group| driver.status(*group).unwrap().term).collect::<Vec<_>>();
@@ -235,7 +235,7 @@ fn closing_a_replica_keeps_leaders_of_other_groups() {
 
 #[test]
 fn quiescent_group_transfers_leadership() {
-    let cluster = Cluster::at_rest(5);
+    let cluster = Cluster::quiescent(5);
     let from = cluster.busiest();
     let to = *NODES.iter().find(|node| **node != from).unwrap();
     let (driver, led) = (cluster.drivers.borrow()[&from].clone(), cluster.leads(from));
@@ -248,30 +248,30 @@ fn quiescent_group_transfers_leadership() {
 
 #[test]
 fn quiesce_message_from_old_incarnation_is_ignored() {
-    let cluster = Cluster::at_rest(6);
+    let cluster = Cluster::quiescent(6);
     let leader = cluster.busiest();
     let follower = *NODES.iter().find(|node| **node != leader).unwrap();
     let group = cluster.leads(leader)[0];
     let driver = cluster.drivers.borrow()[&follower].clone();
     let status = driver.status(group).unwrap();
-    let says = |life: u64, said_in: u64| {
+    let quiesces = |incarnation: u64, sent_in: u64| {
         let (from, to, term, commit) = (id(group, leader), id(group, follower), status.term.0, status.applied.0);
-        let mut message = Message { from, to, term, commit, index: said_in, ..Message::default() };
+        let mut message = Message { from, to, term, commit, index: sent_in, ..Message::default() };
         message.set_msg_type(MessageType::MsgBeat);
-        let frame = encode(life, &[Envelope { group, said: Said::Raft(message) }]).concat().into();
+        let frame = encode(incarnation, &[Envelope { group, payload: Payload::Raft(message) }]).concat().into();
         driver.receive(leader, &frame).unwrap();
-        driver.status(group).unwrap().quiet
+        driver.status(group).unwrap().quiescent
     };
-    assert!(!says(8, 7), "the leader may have broken since");
-    assert!(says(8, 8));
+    assert!(!quiesces(8, 7), "the leader may have broken since");
+    assert!(quiesces(8, 8));
 }
 
 /// A restart may forget the commit index until a leader resends it, unless it was explicitly persisted.
 #[test]
 fn persisted_commit_index_survives_restart() {
-    let c = Cluster::at_rest(11);
+    let c = Cluster::quiescent(11);
     c.writes();
-    c.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiet));
+    c.within(Duration::from_secs(20), "all groups quiesce", |all| all.iter().all(|status| status.quiescent));
     let node = NODES[0];
     let driver = c.drivers.borrow()[&node].clone();
     let before: BTreeMap<GroupId, u64> = groups().map(|group| (group, driver.status(group).unwrap().applied.0)).collect();
@@ -280,7 +280,7 @@ fn persisted_commit_index_survives_restart() {
     c.sim
         .block_on(node, |_| async move {
             for group in groups().filter(|group| group.0.is_multiple_of(2)) {
-                kept.keep_commit(group).await.unwrap();
+                kept.persist_commit(group).await.unwrap();
             }
         })
         .unwrap();

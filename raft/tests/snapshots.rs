@@ -20,7 +20,7 @@ use std::{
 use support::{NODES, Setup, batch, id};
 
 /// The node that falls behind.
-const AWAY: NodeId = NodeId(3);
+const LAGGING: NodeId = NodeId(3);
 
 type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log<SimRt>, Driver<SimRt>)>>>;
 
@@ -47,7 +47,7 @@ impl Cluster {
 
     fn boot(&self, me: NodeId) {
         let defaults = Setup::default();
-        let log = LogConfig { settle_bytes: 64 << 10, settle_run_bytes_max: 64 << 10, ..defaults.log };
+        let log = LogConfig { flush_threshold_bytes: 64 << 10, flush_run_bytes_max: 64 << 10, ..defaults.log };
         let group = GroupConfig { segment_bytes: 256 << 10, ..defaults.group };
         let (nodes, installed) = (Rc::clone(&self.nodes), Rc::clone(&self.installed));
         Setup { groups: self.groups, log, raft: self.raft.clone(), group }.boot(&self.sim, me, move |log, driver| {
@@ -71,19 +71,19 @@ impl Cluster {
                 return step * n;
             }
         }
-        let stands: Vec<_> = self
+        let states: Vec<_> = self
             .nodes
             .borrow()
             .values()
             .map(|(log, d)| (d.status(GroupId(1)), d.matched(GroupId(1)), log.state(GroupId(1)), d.counters()))
             .collect();
-        panic!("not within {how_long:?}: {what}: {stands:#?}");
+        panic!("not within {how_long:?}: {what}: {states:#?}");
     }
 
     /// Writes `batches` batches of `bytes` to each group while one node is down, then trims all but the last `keep`, so that the node needs a snapshot.
-    fn go_on_without(&self, batches: u64, bytes: usize, keep: u64) {
-        self.sim.crash(AWAY);
-        self.nodes.borrow_mut().remove(&AWAY);
+    fn write_and_trim(&self, batches: u64, bytes: usize, keep: u64) {
+        self.sim.crash(LAGGING);
+        self.nodes.borrow_mut().remove(&LAGGING);
         self.within(Duration::from_secs(5), "all groups are led", |this| this.leaders().len() as u64 == this.groups);
         for (group, node) in self.leaders() {
             let driver = self.nodes.borrow()[&node].1.clone();
@@ -112,9 +112,9 @@ impl Cluster {
         }
     }
 
-    fn back(&self) {
-        self.sim.restart(AWAY);
-        self.boot(AWAY);
+    fn restart_lagging(&self) {
+        self.sim.restart(LAGGING);
+        self.boot(LAGGING);
     }
 
     fn is_equal(&self) -> bool {
@@ -133,26 +133,26 @@ impl Cluster {
 
 /// About 4 MiB at 1 MiB a second.
 fn slow() -> RaftConfig {
-    RaftConfig { snapshot_piece_bytes: 32 << 10, snapshot_bytes_per_second: 1 << 20, ..RaftConfig::default() }
+    RaftConfig { snapshot_chunk_bytes: 32 << 10, snapshot_bytes_per_second: 1 << 20, ..RaftConfig::default() }
 }
 
 #[test]
 fn transfer_is_rate_limited_and_resumes_after_reconnect() {
     let cluster = Cluster::new(1, 1, slow());
-    cluster.go_on_without(80, 100_000, 40);
-    cluster.back();
+    cluster.write_and_trim(80, 100_000, 40);
+    cluster.restart_lagging();
     cluster.within(Duration::from_secs(2), "it is offered", |this| this.sum(|c| c.snapshots_offered) > 0);
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
     assert_eq!(cluster.installed.get(), 0, "not so fast");
     let leader = cluster.leaders()[&GroupId(1)];
-    cluster.sim.cut(leader, AWAY);
-    cluster.sim.cut(AWAY, leader);
+    cluster.sim.cut(leader, LAGGING);
+    cluster.sim.cut(LAGGING, leader);
     cluster.sim.run_for(Duration::from_millis(300)).unwrap();
-    cluster.sim.reset_conns(leader, AWAY);
+    cluster.sim.reset_conns(leader, LAGGING);
     cluster.sim.heal_all();
     let took = cluster.within(Duration::from_secs(10), "all replicas are equal", Cluster::is_equal);
     let took = took + Duration::from_millis(1_300);
-    let bytes = cluster.nodes.borrow()[&AWAY].0.state(GroupId(1)).unwrap().bytes;
+    let bytes = cluster.nodes.borrow()[&LAGGING].0.state(GroupId(1)).unwrap().bytes;
     let least = Duration::from_secs_f64(bytes as f64 / (1 << 20) as f64);
     assert!(bytes > 1 << 20 && took > least, "faster than is configured: {bytes} bytes in {took:?}");
     assert!(took < least + Duration::from_secs(2), "the transfer restarted instead of resuming: {bytes} bytes in {took:?}");
@@ -165,13 +165,13 @@ fn transfer_is_rate_limited_and_resumes_after_reconnect() {
 #[test]
 fn transfer_continues_after_leader_change() {
     let cluster = Cluster::new(2, 1, slow());
-    cluster.go_on_without(80, 100_000, 40);
-    cluster.back();
+    cluster.write_and_trim(80, 100_000, 40);
+    cluster.restart_lagging();
     cluster.within(Duration::from_secs(2), "it is offered", |this| this.sum(|c| c.snapshots_offered) > 0);
     cluster.sim.run_for(Duration::from_secs(1)).unwrap();
     let group = GroupId(1);
     let leader = cluster.leaders()[&group];
-    let other = *NODES.iter().find(|node| **node != leader && **node != AWAY).unwrap();
+    let other = *NODES.iter().find(|node| **node != leader && **node != LAGGING).unwrap();
     let driver = cluster.nodes.borrow()[&leader].1.clone();
     driver.transfer(group, id(group, other));
     cluster.within(Duration::from_secs(2), "another leads", |this| this.leaders().get(&group) == Some(&other));
@@ -183,8 +183,8 @@ fn transfer_continues_after_leader_change() {
 fn snapshots_of_many_groups_all_complete() {
     const GROUPS: u64 = 150;
     let cluster = Cluster::new(3, GROUPS, RaftConfig::default());
-    cluster.go_on_without(6, 2_000, 2);
-    cluster.back();
+    cluster.write_and_trim(6, 2_000, 2);
+    cluster.restart_lagging();
     let took = cluster.within(Duration::from_secs(60), "all replicas are equal", Cluster::is_equal);
     assert_eq!(cluster.installed.get(), GROUPS);
     println!("{GROUPS} snapshots took {took:?}, {} failed", cluster.sum(|c| c.snapshots_failed));

@@ -87,10 +87,10 @@ impl LogQueue {
         Ok((Self { items: items.clone(), rates: Mutex::default() }, Flusher(items)))
     }
 
-    fn is_too_often(&self, place: Identifier) -> bool {
+    fn is_rate_limited(&self, callsite: Identifier) -> bool {
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let (since, lines) = rates.entry(place).or_insert((now, 0));
+        let (since, lines) = rates.entry(callsite).or_insert((now, 0));
         if now.duration_since(*since) >= Duration::from_secs(1) {
             (*since, *lines) = (now, 0);
         }
@@ -107,7 +107,7 @@ impl<'a> MakeWriter<'a> for LogQueue {
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line<'a> {
-        let is_dropped = *meta.level() != Level::ERROR && self.is_too_often(meta.callsite());
+        let is_dropped = *meta.level() != Level::ERROR && self.is_rate_limited(meta.callsite());
         Line { items: Some(&self.items).filter(|_| !is_dropped), text: Vec::new() }
     }
 }

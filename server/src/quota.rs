@@ -6,7 +6,7 @@
 //!
 //! The table is bounded. Clients without a quota have no bucket. At [`CLIENTS_MAX`] buckets, those without debt are evicted, which loses no state. If all have debt, new clients share one bucket until there is space.
 
-use crate::catalog::{Quota, Whose};
+use crate::catalog::{Quota, QuotaEntity};
 use std::collections::BTreeMap;
 
 /// Maximum throttle time per response, in ms.
@@ -32,7 +32,7 @@ pub struct Quotas {
     /// Reusable buffer for the lookup key.
     key: String,
     /// Time of the last eviction scan. The scan covers a full table, so it runs at most once a second.
-    forgot_ns: Option<u64>,
+    last_eviction_ns: Option<u64>,
 }
 
 /// Writes the lookup key of a quota entity. Keys are unique because user names contain no NUL.
@@ -93,8 +93,8 @@ impl Quotas {
     }
 
     /// Sets a quota and keeps accumulated debt. Called for every [`crate::catalog::Effect::Quota`].
-    pub fn set(&mut self, whose: &Whose, quota: Quota) {
-        key(&mut self.key, whose.user.as_deref(), whose.client.as_deref());
+    pub fn set(&mut self, entity: &QuotaEntity, quota: Quota) {
+        key(&mut self.key, entity.user.as_deref(), entity.client.as_deref());
         if quota.is_unlimited() {
             self.limits.remove(&self.key);
         } else {
@@ -103,9 +103,9 @@ impl Quotas {
     }
 
     /// Replaces all quotas and keeps accumulated debt.
-    pub fn set_all<'a>(&mut self, all: impl Iterator<Item = (&'a Whose, Quota)>) {
+    pub fn set_all<'a>(&mut self, all: impl Iterator<Item = (&'a QuotaEntity, Quota)>) {
         self.limits.clear();
-        all.for_each(|(whose, quota)| self.set(whose, quota));
+        all.for_each(|(entity, quota)| self.set(entity, quota));
     }
 
     /// Charges `bytes` to a user's client at `now_ns` (monotonic) and returns the throttle time in ms, or 0.
@@ -116,12 +116,12 @@ impl Quotas {
         let Some((rate, by_user, by_client)) = self.rate(user, client, direction) else { return 0 };
         key(&mut self.key, by_user.then_some(user), by_client.then_some(client));
         if !self.buckets.contains_key(&self.key) && self.buckets.len() >= CLIENTS_MAX {
-            self.forget(now_ns);
+            self.evict_idle(now_ns);
         }
-        let room = self.buckets.len() < CLIENTS_MAX;
+        let has_capacity = self.buckets.len() < CLIENTS_MAX;
         let buckets = match self.buckets.get_mut(&self.key) {
             Some(buckets) => buckets,
-            None if room => self.buckets.entry(self.key.clone()).or_default(),
+            None if has_capacity => self.buckets.entry(self.key.clone()).or_default(),
             None => &mut self.shared,
         };
         let bucket = match direction {
@@ -166,11 +166,11 @@ impl Quotas {
         })
     }
 
-    fn forget(&mut self, now_ns: u64) {
-        if self.forgot_ns.is_some_and(|then| now_ns < then.saturating_add(SECOND as u64)) {
+    fn evict_idle(&mut self, now_ns: u64) {
+        if self.last_eviction_ns.is_some_and(|then| now_ns < then.saturating_add(SECOND as u64)) {
             return;
         }
-        self.forgot_ns = Some(now_ns);
+        self.last_eviction_ns = Some(now_ns);
         self.buckets.retain(|_, b| b.produce.owes(now_ns) || b.fetch.owes(now_ns));
     }
 }

@@ -6,19 +6,19 @@ use std::{sync::Arc, time::Duration};
 use tokio::{net::lookup_host, time};
 
 /// Interval between rounds of lookups.
-const EVERY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of one DNS lookup. The lookup is retried in the next round.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Looks names up until the task is dropped.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
-        time::sleep(EVERY).await;
-        if !shared.is_learning() {
+        time::sleep(INTERVAL).await;
+        if !shared.is_catching_up() {
             continue;
         }
         for name in shared.addresses.to_resolve() {
-            match time::timeout(ANSWER_MAX, lookup_host((name.as_str(), 0))).await {
+            match time::timeout(LOOKUP_TIMEOUT, lookup_host((name.as_str(), 0))).await {
                 Ok(Ok(mut found)) => found.next().into_iter().for_each(|at| shared.addresses.resolved(&name, at.ip())),
                 Ok(Err(error)) => tracing::debug!(name, %error, "DNS lookup of a peer failed"),
                 Err(_) => tracing::debug!(name, "DNS lookup of a peer timed out"),

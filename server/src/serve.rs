@@ -8,8 +8,8 @@
 )]
 
 use crate::{
-    boot::{self, Start, recover::Left},
-    http::{self, About, Door as HttpAccess, NodeView},
+    boot::{self, Start, recover::SurvivingReplica},
+    http::{self, About, HttpSecurity, NodeView},
     metrics::CoreSnapshot,
     node::{
         NodeConfig, Shared, Stage,
@@ -39,11 +39,11 @@ use std::{
 use tokio::{net::TcpListener, sync::oneshot};
 
 /// Time without a metrics report after which a core is considered dead.
-const SILENT_AFTER: Duration = Duration::from_secs(10);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Readiness message of a node that is joining or rejoining its cluster, or was removed from it.
-const LEARNING: &str = "catching up on cluster metadata: check that a majority of the nodes is running and that this node is a member";
+const CATCHING_UP: &str = "catching up on cluster metadata: check that a majority of the nodes is running and that this node is a member";
 /// Grace period for in-flight HTTP requests after the cores have stopped.
-const HTTP_WITHIN: Duration = Duration::from_secs(2);
+const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Configuration of a server process.
 #[derive(Clone, Debug)]
@@ -106,8 +106,8 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
         // Loopback traffic stays on this machine and needs no TLS.
         let tls = config.tls.clone().filter(|_| config.http.is_some_and(|at| !at.ip().is_loopback()));
         let authenticate = config.node.authenticate && tls.is_some();
-        let door = HttpAccess { tls, authenticate, principals: config.node.security.principals.clone() };
-        tokio::spawn(http::serve(listener, door, view, stop))
+        let security = HttpSecurity { tls, authenticate, principals: config.node.security.principals.clone() };
+        tokio::spawn(http::serve(listener, security, view, stop))
     });
     let (ended, mut end) = oneshot::channel();
     let joining = std::thread::Builder::new().name("join".into()).spawn(move || {
@@ -116,18 +116,18 @@ pub async fn run(config: ServeConfig, stop: impl Future<Output = ()>, ready: imp
     });
     joining.map_err(|e| StartFailed::new("cannot start a thread", e, "raise the limit of threads (ulimit -u)"))?;
     let resolving = tokio::spawn(resolve::run(Arc::clone(&shared)));
-    let outcome = guide(&config, &shared, http_at, stop, ready, &mut end).await;
+    let outcome = supervise(&config, &shared, http_at, stop, ready, &mut end).await;
     resolving.abort();
     drop(http_stop);
     if let Some(serving) = serving {
         // Requests that outlast the grace period are abandoned.
-        let _ = tokio::time::timeout(HTTP_WITHIN, serving).await;
+        let _ = tokio::time::timeout(HTTP_SHUTDOWN_TIMEOUT, serving).await;
     }
     outcome
 }
 
 /// Supervises the node: reports readiness, passes on the stop signal and waits for the cores to exit.
-async fn guide(
+async fn supervise(
     config: &ServeConfig,
     shared: &Arc<Shared>,
     http: Option<SocketAddr>,
@@ -138,7 +138,7 @@ async fn guide(
     let gone = |_| Err(StartFailed::new("cannot continue", "the thread that waits for the cores has ended", "report this as a bug"));
     let mut stop = std::pin::pin!(stop);
     // A node may be asked to stop while it starts.
-    let goes_on = tokio::select! {
+    let keep_running = tokio::select! {
         stage = shared.reached(|s| matches!(s, Stage::Serving { .. } | Stage::Stopping)) => {
             if let Stage::Serving { identity, port, ports } = stage {
                 let at = |port| SocketAddr::new(config.node.listen.ip(), port);
@@ -155,7 +155,7 @@ async fn guide(
         () = &mut stop => false,
         outcome = &mut *end => return outcome.unwrap_or_else(gone),
     };
-    if goes_on {
+    if keep_running {
         tokio::select! {
             () = stop => {}
             outcome = &mut *end => return outcome.unwrap_or_else(gone),
@@ -183,7 +183,7 @@ fn lock(data: &Path) -> Result<File, StartFailed> {
 }
 
 /// Inspects the replicas of a stopped node and makes each one selected by `chosen` (topic, partition) the only member of its Raft group. See [`boot::recover`].
-pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Sync + 'static) -> Result<Vec<Left>, StartFailed> {
+pub fn recover(node: NodeConfig, chosen: impl Fn(&str, u32) -> bool + Send + Sync + 'static) -> Result<Vec<SurvivingReplica>, StartFailed> {
     let data = node.data.clone();
     let _lock = lock(&data)?;
     let cores = CoresConfig { cpus: vec![None], pool_threads: 1, idle_poll: Duration::ZERO, seed: seed(), data_dirs: vec![data] };
@@ -222,7 +222,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
             let Some(calls) = mine else {
                 return Err(StartFailed::new("cannot start a core", "its mailbox is taken", "report this as a bug"));
             };
-            boot::run(rt, Start { config, shared, calls, mesh, busy: |rt| rt.below().busy() }).await
+            boot::run(rt, Start { config, shared, calls, mesh, busy: |rt| rt.inner().busy() }).await
         }
     };
     Cores::start(&cores, main)
@@ -254,13 +254,13 @@ struct View {
     cores: usize,
     started_ms: i64,
     /// Per core: the uptime in its latest report, and when that report was first seen.
-    heard: Mutex<Vec<(u64, Instant)>>,
+    last_reports: Mutex<Vec<(u64, Instant)>>,
 }
 
 impl View {
     fn new(shared: Arc<Shared>, cores: usize) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { shared, cores, started_ms: now.as_millis() as i64, heard: Mutex::new(vec![(0, Instant::now()); cores]) }
+        Self { shared, cores, started_ms: now.as_millis() as i64, last_reports: Mutex::new(vec![(0, Instant::now()); cores]) }
     }
 }
 
@@ -270,29 +270,29 @@ impl NodeView for View {
     }
 
     fn dead(&self) -> Vec<String> {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_reports = self.last_reports.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         for snapshot in self.shared.snapshots() {
-            if let Some(last) = heard.get_mut(usize::from(snapshot.core)).filter(|last| last.0 != snapshot.up_ns) {
+            if let Some(last) = last_reports.get_mut(usize::from(snapshot.core)).filter(|last| last.0 != snapshot.up_ns) {
                 *last = (snapshot.up_ns, now);
             }
         }
         // The liveness timeout applies only while serving: recovery can take arbitrarily long and is reported separately.
         if !matches!(self.shared.stage(), Stage::Serving { .. }) {
-            heard.iter_mut().for_each(|last| last.1 = now);
+            last_reports.iter_mut().for_each(|last| last.1 = now);
         }
         let silent = |(core, last): (usize, &(u64, Instant))| {
             let silence = now - last.1;
-            (silence > SILENT_AFTER).then(|| format!("core {core} has not reported for {} s", silence.as_secs()))
+            (silence > LIVENESS_TIMEOUT).then(|| format!("core {core} has not reported for {} s", silence.as_secs()))
         };
-        heard.iter().enumerate().filter_map(silent).collect()
+        last_reports.iter().enumerate().filter_map(silent).collect()
     }
 
     fn unready(&self) -> Vec<String> {
-        let learning = self.shared.is_learning();
+        let catching_up = self.shared.is_catching_up();
         let mut why = match self.shared.stage() {
-            Stage::Begun => vec!["starting".to_owned()],
-            Stage::Recovering(_) | Stage::Serving { .. } if learning => vec![LEARNING.to_owned()],
+            Stage::Starting => vec!["starting".to_owned()],
+            Stage::Recovering(_) | Stage::Serving { .. } if catching_up => vec![CATCHING_UP.to_owned()],
             Stage::Recovering(_) => vec!["recovering the journals".to_owned()],
             Stage::Serving { .. } => Vec::new(),
             Stage::Stopping => vec!["stopping".to_owned()],

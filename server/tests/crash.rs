@@ -18,23 +18,23 @@ const ROUNDS: usize = 6;
 const CHAOS: Duration = Duration::from_secs(12);
 
 /// Serializes the tests, since each saturates the machine.
-static TURN: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 /// Collects the `millpond inspect` output of every journal and segment file under `dir`.
-fn inspect(dir: &Path, told: &mut Vec<(String, String)>) {
+fn inspect(dir: &Path, reports: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(dir).expect("a directory of the server").map(|entry| entry.expect("an entry of it").path()) {
         if entry.is_dir() {
-            inspect(&entry, told);
+            inspect(&entry, reports);
         } else if entry.extension().is_some_and(|end| end == "jnl" || end == "seg") {
             let bytes = fs::read(&entry).expect("a file of the server");
-            told.push((entry.display().to_string(), millpond_log::inspect::describe(&bytes, true)));
+            reports.push((entry.display().to_string(), millpond_log::inspect::describe(&bytes, true)));
         }
     }
 }
 
 #[test]
 fn three_nodes_tolerate_process_faults() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let chaos = ChaosArgs {
         duration: CHAOS,
@@ -58,7 +58,7 @@ fn three_nodes_tolerate_process_faults() {
 
 #[test]
 fn kills_under_load_lose_nothing() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let crash = CrashArgs {
         rounds: ROUNDS,
@@ -76,10 +76,10 @@ fn kills_under_load_lose_nothing() {
         // Keep the data for debugging.
         panic!("{error:#}; {} is kept", dir.keep().display());
     }
-    let mut told = Vec::new();
-    inspect(dir.path(), &mut told);
-    assert!(told.iter().any(|(_, text)| text.contains("journal file")), "no journal was found");
-    for (file, text) in told {
+    let mut reports = Vec::new();
+    inspect(dir.path(), &mut reports);
+    assert!(reports.iter().any(|(_, text)| text.contains("journal file")), "no journal was found");
+    for (file, text) in reports {
         let damage: Vec<&str> = text.lines().filter(|line| line.contains("DAMAGED")).collect();
         assert!(damage.is_empty(), "{file}: {damage:#?}");
     }

@@ -35,7 +35,7 @@ fn is_path(text: &str) -> bool {
     let plain = text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/._-".contains(c));
     let ours = ["engine/", "log/", "raft/", "client/", "server/", "benches/", "fuzz/", "docs/", "tools/"]
         .iter()
-        .any(|room| text.starts_with(room));
+        .any(|prefix| text.starts_with(prefix));
     plain && ours && !text.contains("..")
 }
 
@@ -113,13 +113,13 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
     labels.extend(["job", "instance"].map(str::to_owned));
     let dashboard: serde_json::Value = serde_json::from_str(&operations("dashboard.json")).expect("the dashboard is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
-    let asked = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
-    let mut asked: Vec<String> = asked.map(|target| target["expr"].as_str().expect("an expression").to_owned()).collect();
+    let queries = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let mut queries: Vec<String> = queries.map(|target| target["expr"].as_str().expect("an expression").to_owned()).collect();
     let variables = dashboard["templating"]["list"].as_array().expect("it has variables");
-    asked.extend(variables.iter().filter_map(|variable| variable["definition"].as_str()).map(str::to_owned));
-    assert!(asked.len() > 40, "{} expressions", asked.len());
-    asked.push(operations("alerts.yml"));
-    for text in &asked {
+    queries.extend(variables.iter().filter_map(|variable| variable["definition"].as_str()).map(str::to_owned));
+    assert!(queries.len() > 40, "{} expressions", queries.len());
+    queries.push(operations("alerts.yml"));
+    for text in &queries {
         for name in words(text, "millpond_") {
             assert!(names.contains(name), "{name} is rendered by no node: {text}");
         }

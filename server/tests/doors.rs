@@ -7,7 +7,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Each crate with its workspace dependencies and its additional dev-dependencies. A crate may depend only on crates listed before it, which rules out cycles.
-const ROOMS: &[(&str, &[&str], &[&str])] = &[
+const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-runtime", &[], &[]),
     ("millpond-batch", &[], &[]),
     ("millpond-log", &["millpond-batch", "millpond-runtime"], &[]),
@@ -24,7 +24,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
 ];
 
 /// External crates with side effects, and the workspace crates allowed to depend on them.
-const WORLD: &[(&str, &[&str])] = &[
+const RESTRICTED: &[(&str, &[&str])] = &[
     ("async-task", &["millpond-runtime"]),
     ("crossbeam", &["millpond-runtime"]),
     ("glommio", &["millpond-runtime"]),
@@ -62,64 +62,64 @@ const WORLD: &[(&str, &[&str])] = &[
 ];
 
 /// Returns the workspace crates from Cargo's metadata.
-fn rooms() -> Vec<Package> {
+fn workspace_crates() -> Vec<Package> {
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
     let metadata = MetadataCommand::new().manifest_path(manifest).no_deps().exec().expect("cargo reads the workspace");
     metadata.packages.into_iter().filter(|package| metadata.workspace_members.contains(&package.id)).collect()
 }
 
 /// Returns the names of a crate's dev-dependencies if `in_tests`, otherwise of its other dependencies.
-fn doors(room: &Package, in_tests: bool) -> BTreeSet<&str> {
+fn dependencies(krate: &Package, in_tests: bool) -> BTreeSet<&str> {
     let wanted = |kind| (kind == DependencyKind::Development) == in_tests;
-    room.dependencies.iter().filter(|door| wanted(door.kind)).map(|door| door.name.as_str()).collect()
+    krate.dependencies.iter().filter(|dep| wanted(dep.kind)).map(|dep| dep.name.as_str()).collect()
 }
 
 #[test]
 fn dependency_list_has_no_cycles() {
-    for (n, (room, known, known_in_tests)) in ROOMS.iter().enumerate() {
-        for door in known.iter().chain(*known_in_tests) {
-            assert!(ROOMS[..n].iter().any(|(above, ..)| above == door), "{room} depends on {door}, which is not listed before it");
+    for (n, (krate, known, known_in_tests)) in CRATES.iter().enumerate() {
+        for dep in known.iter().chain(*known_in_tests) {
+            assert!(CRATES[..n].iter().any(|(above, ..)| above == dep), "{krate} depends on {dep}, which is not listed before it");
         }
     }
 }
 
 #[test]
 fn workspace_dependencies_match_the_list() {
-    let found = rooms();
-    let names: BTreeSet<&str> = found.iter().map(|room| room.name.as_str()).collect();
-    assert_eq!(names, ROOMS.iter().map(|(room, ..)| *room).collect(), "crates of the workspace");
-    for (name, known, known_in_tests) in ROOMS {
-        let room = found.iter().find(|room| room.name.as_str() == *name).expect("compared above");
+    let found = workspace_crates();
+    let names: BTreeSet<&str> = found.iter().map(|krate| krate.name.as_str()).collect();
+    assert_eq!(names, CRATES.iter().map(|(krate, ..)| *krate).collect(), "crates of the workspace");
+    for (name, known, known_in_tests) in CRATES {
+        let krate = found.iter().find(|krate| krate.name.as_str() == *name).expect("compared above");
         for (in_tests, plan) in [(false, known), (true, known_in_tests)] {
-            let doors: BTreeSet<&str> = doors(room, in_tests).into_iter().filter(|door| names.contains(door)).collect();
-            assert_eq!(doors, plan.iter().copied().collect(), "workspace dependencies of {name}{}", if in_tests { " in tests" } else { "" });
+            let deps: BTreeSet<&str> = dependencies(krate, in_tests).into_iter().filter(|dep| names.contains(dep)).collect();
+            assert_eq!(deps, plan.iter().copied().collect(), "workspace dependencies of {name}{}", if in_tests { " in tests" } else { "" });
         }
     }
 }
 
 #[test]
 fn restricted_crates_are_used_only_where_allowed() {
-    let found = rooms();
-    let mut touched: BTreeMap<&str, BTreeSet<&str>> = WORLD.iter().map(|(what, _)| (*what, BTreeSet::new())).collect();
-    for room in &found {
-        for door in doors(room, false).into_iter().chain(doors(room, true)) {
-            if let Some(rooms) = touched.get_mut(door) {
-                rooms.insert(room.name.as_str());
+    let found = workspace_crates();
+    let mut touched: BTreeMap<&str, BTreeSet<&str>> = RESTRICTED.iter().map(|(what, _)| (*what, BTreeSet::new())).collect();
+    for krate in &found {
+        for dep in dependencies(krate, false).into_iter().chain(dependencies(krate, true)) {
+            if let Some(dependents) = touched.get_mut(dep) {
+                dependents.insert(krate.name.as_str());
             }
         }
     }
-    for (what, rooms) in WORLD {
-        assert_eq!(touched[what], rooms.iter().copied().collect(), "crates that depend on {what}");
+    for (what, dependents) in RESTRICTED {
+        assert_eq!(touched[what], dependents.iter().copied().collect(), "crates that depend on {what}");
     }
 }
 
 #[test]
 fn every_crate_has_a_description_and_inherits_versions_and_lints() {
-    for room in rooms() {
-        assert!(room.description.as_deref().is_some_and(|text| text.ends_with('.')), "{} has no description", room.name);
-        let text = std::fs::read_to_string(&room.manifest_path).expect("its manifest");
+    for krate in workspace_crates() {
+        assert!(krate.description.as_deref().is_some_and(|text| text.ends_with('.')), "{} has no description", krate.name);
+        let text = std::fs::read_to_string(&krate.manifest_path).expect("its manifest");
         let own = text.lines().filter(|line| line.contains("version =")).collect::<Vec<_>>();
-        assert!(own.is_empty(), "{} has versions of its own: {own:?}", room.name);
-        assert!(text.contains("[lints]\nworkspace = true"), "{} has lints of its own", room.name);
+        assert!(own.is_empty(), "{} has versions of its own: {own:?}", krate.name);
+        assert!(text.contains("[lints]\nworkspace = true"), "{} has lints of its own", krate.name);
     }
 }

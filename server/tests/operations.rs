@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Serializes the tests, since each saturates the machine.
-static TURN: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 const CALM: Duration = Duration::from_millis(500);
 
 fn run(scenario: Scenario, dir: tempfile::TempDir) {
@@ -22,7 +22,7 @@ fn run(scenario: Scenario, dir: tempfile::TempDir) {
 
 #[test]
 fn restarts_and_membership_changes_lose_no_data() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let moves = MovesArgs {
         only: Vec::new(),
@@ -42,7 +42,7 @@ fn restarts_and_membership_changes_lose_no_data() {
 
 #[test]
 fn many_groups_under_load_tolerate_a_node_failure() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
     let groups = GroupsArgs {
         only: Vec::new(),

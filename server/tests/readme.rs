@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Timeout for all commands together, in seconds.
-const WITHIN: &str = "400";
+const TIMEOUT_SECS: &str = "400";
 /// Ports used in the README. They are remapped relative to the first.
 const PORTS: [u16; 4] = [7400, 7480, 7500, 7600];
 /// From the first port of the README to the last one that is used: HTTP of the third node.
@@ -64,7 +64,7 @@ fn commands_of_the_readme_work_in_order() {
     // Whatever still runs at the end is stopped; `timeout` ends what does not stop.
     let script = format!("trap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT\n{script}");
     let mut shell = Command::new("timeout");
-    shell.args(["--kill-after=20", WITHIN, "bash", "-eux", "-o", "pipefail", "-c", &script]).current_dir(dir.path()).env_clear();
+    shell.args(["--kill-after=20", TIMEOUT_SECS, "bash", "-eux", "-o", "pipefail", "-c", &script]).current_dir(dir.path()).env_clear();
     shell.envs([("PATH", path), ("HOME", dir.path().display().to_string())]);
     shell.envs([("MILLPOND_LISTEN", at(first)), ("MILLPOND_HTTP", at(first + 80)), ("MILLPOND_SERVER", at(first))]);
     let done = shell.output().expect("timeout is there");

@@ -34,7 +34,7 @@ async fn open(rt: &RingRt, dir: &Path, tail_bytes_max: usize) -> Log<RingRt> {
 }
 
 async fn append(log: &Log<RingRt>, ready: &BytesMut, header: &Header) -> Lsn {
-    log.wait_room().await;
+    log.wait_for_capacity().await;
     match log.append(GROUP, ready.clone(), header, 0).unwrap() {
         Appended::New { lsn, .. } => lsn,
         Appended::Duplicate { .. } => unreachable!("no producer, no duplicate"),

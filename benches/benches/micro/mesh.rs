@@ -18,7 +18,7 @@ const CAPACITY: usize = 1024;
 type Ends = Arc<Mutex<Vec<Option<(Sender<u64>, Receiver<u64>)>>>>;
 
 /// Times `times` round trips: core 0 keeps `window` messages in flight and core 1 echoes them.
-async fn side(rt: RingRt, ends: Ends, times: u64, window: u64) -> Duration {
+async fn run_core(rt: RingRt, ends: Ends, times: u64, window: u64) -> Duration {
     let (to, mut from) = ends.lock().unwrap()[usize::from(rt.core().0)].take().unwrap();
     if rt.core().0 == 1 {
         let mut all = Vec::new();
@@ -46,7 +46,7 @@ fn round_trips(times: u64, window: u64) -> Duration {
     let ((to_1, at_1), (to_0, at_0)) = (mailbox(CAPACITY), mailbox(CAPACITY));
     let ends: Ends = Arc::new(Mutex::new(vec![Some((to_1, at_0)), Some((to_0, at_1))]));
     let config = CoresConfig { cpus: vec![None, None], pool_threads: 1, idle_poll: Duration::ZERO, seed: 1, data_dirs: vec![] };
-    let cores = Cores::start(&config, move |rt| side(rt, Arc::clone(&ends), times, window)).unwrap();
+    let cores = Cores::start(&config, move |rt| run_core(rt, Arc::clone(&ends), times, window)).unwrap();
     cores.join().remove(0).unwrap()
 }
 

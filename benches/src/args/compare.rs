@@ -7,7 +7,7 @@ use std::{path::PathBuf, time::Duration};
 
 /// A system that Millpond is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Rival {
+pub enum OtherSystem {
     /// Apache Kafka: with a sync before each ack, and at its defaults.
     Kafka,
     /// NATS with JetStream: the same two modes, each system with its own client.
@@ -43,7 +43,7 @@ Millpond is slower.")]
 pub struct CompareArgs {
     /// Other system: kafka or nats, with a sync before each ack and with its defaults
     #[arg(value_enum, hide_possible_values = true)]
-    pub rival: Rival,
+    pub rival: OtherSystem,
     /// Number of rounds, each with one run of every system
     #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]
     pub rounds: usize,

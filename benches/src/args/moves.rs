@@ -58,7 +58,7 @@ pub struct MovesArgs {
 
 /// A part of `millpond bench groups`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Many {
+pub enum GroupsPart {
     /// The same load, alternating between many partitions and few.
     Active,
     /// A node of a cluster with many quiescent groups is killed and restarted.
@@ -70,7 +70,7 @@ pub enum Many {
 pub struct GroupsArgs {
     /// Parts to run: active, storm [default: both]
     #[arg(long, value_delimiter = ',', value_enum, hide_possible_values = true, value_name = "NAME")]
-    pub only: Vec<Many>,
+    pub only: Vec<GroupsPart>,
     /// Partitions of the run with many partitions
     #[arg(long, default_value = "1000", value_parser = units::positive, value_name = "N")]
     pub active: usize,

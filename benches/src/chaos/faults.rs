@@ -36,7 +36,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Returns the range of durations for this kind of fault.
-    fn lasts(self) -> Range<Ms> {
+    fn duration_range(self) -> Range<Ms> {
         match self {
             Self::Kill => 0..3000,
             Self::Pause => 100..6000,
@@ -62,7 +62,7 @@ impl Kind {
 
 /// The destination affected by a network fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Towards {
+pub(super) enum Destination {
     All,
     Node(usize),
     Nodes,
@@ -74,7 +74,7 @@ pub(super) enum Towards {
 pub(super) struct Fault {
     pub(super) kind: Kind,
     pub(super) node: usize,
-    pub(super) towards: Towards,
+    pub(super) destination: Destination,
     pub(super) begin: Ms,
     pub(super) end: Ms,
 }
@@ -82,10 +82,10 @@ pub(super) struct Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} {}", self.node + 1, self.kind.name())?;
-        match (self.kind, self.towards) {
-            (Kind::OneWay, Towards::Clients) => write!(f, " towards clients")?,
-            (Kind::OneWay, Towards::Nodes) => write!(f, " towards other nodes")?,
-            (Kind::OneWay | Kind::Pair, Towards::Node(node)) => write!(f, ": node {}", node + 1)?,
+        match (self.kind, self.destination) {
+            (Kind::OneWay, Destination::Clients) => write!(f, " towards clients")?,
+            (Kind::OneWay, Destination::Nodes) => write!(f, " towards other nodes")?,
+            (Kind::OneWay | Kind::Pair, Destination::Node(node)) => write!(f, ": node {}", node + 1)?,
             _ => {}
         }
         write!(f, " for {} ms", self.end - self.begin)
@@ -95,63 +95,63 @@ impl fmt::Display for Fault {
 impl Fault {
     /// Returns whether the fault involves `node`.
     fn touches(&self, node: usize) -> bool {
-        self.node == node || (self.kind == Kind::Pair && self.towards == Towards::Node(node))
+        self.node == node || (self.kind == Kind::Pair && self.destination == Destination::Node(node))
     }
 
     fn overlaps(&self, other: &Self) -> bool {
         self.begin <= other.end && other.begin <= self.end
     }
 
-    fn meets(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         let same =
-            self.touches(other.node) || matches!((other.kind, other.towards), (Kind::Pair, Towards::Node(node)) if self.touches(node));
+            self.touches(other.node) || matches!((other.kind, other.destination), (Kind::Pair, Destination::Node(node)) if self.touches(node));
         same && self.overlaps(other)
     }
 }
 
 /// Plans faults of the given kinds, sorted by start time and all ending before `length`.
-pub(super) fn plan(dice: &mut SmallRng, nodes: usize, kinds: &[Kind], length: Ms) -> Vec<Fault> {
+pub(super) fn plan(rng: &mut SmallRng, nodes: usize, kinds: &[Kind], length: Ms) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
     // The second track has fewer faults, so that usually only one node is affected at a time.
-    for share in [1.0, 0.3] {
-        let mut at = dice.random_range(GAP);
+    for probability in [1.0, 0.3] {
+        let mut at = rng.random_range(GAP);
         loop {
-            let mut fault = one(dice, nodes, kinds, at);
+            let mut fault = random_fault(rng, nodes, kinds, at);
             if fault.end >= length {
                 break;
             }
-            if !dice.random_bool(share) || faults.iter().any(|other| other.meets(&fault)) {
-                at = fault.end + dice.random_range(GAP);
+            if !rng.random_bool(probability) || faults.iter().any(|other| other.conflicts_with(&fault)) {
+                at = fault.end + rng.random_range(GAP);
                 continue;
             }
             faults.push(fault);
-            while fault.kind == Kind::Kill && dice.random_bool(0.2) {
-                let begin = fault.end + 1 + dice.random_range(RECOVERING);
-                fault = Fault { begin, end: begin + dice.random_range(fault.kind.lasts()), ..fault };
-                if fault.end >= length || faults.iter().any(|other| other.meets(&fault)) {
+            while fault.kind == Kind::Kill && rng.random_bool(0.2) {
+                let begin = fault.end + 1 + rng.random_range(RECOVERING);
+                fault = Fault { begin, end: begin + rng.random_range(fault.kind.duration_range()), ..fault };
+                if fault.end >= length || faults.iter().any(|other| other.conflicts_with(&fault)) {
                     break;
                 }
                 faults.push(fault);
             }
-            at = fault.end + dice.random_range(GAP);
+            at = fault.end + rng.random_range(GAP);
         }
     }
     faults.sort_by_key(|fault| (fault.begin, fault.node));
     faults
 }
 
-fn one(dice: &mut SmallRng, nodes: usize, kinds: &[Kind], begin: Ms) -> Fault {
-    let kind = kinds[dice.random_range(0..kinds.len())];
-    let node = dice.random_range(0..nodes);
-    let end = begin + dice.random_range(kind.lasts());
-    let other = Towards::Node((node + dice.random_range(1..nodes)) % nodes);
-    let towards = match (kind, dice.random_range(0..10)) {
+fn random_fault(rng: &mut SmallRng, nodes: usize, kinds: &[Kind], begin: Ms) -> Fault {
+    let kind = kinds[rng.random_range(0..kinds.len())];
+    let node = rng.random_range(0..nodes);
+    let end = begin + rng.random_range(kind.duration_range());
+    let other = Destination::Node((node + rng.random_range(1..nodes)) % nodes);
+    let destination = match (kind, rng.random_range(0..10)) {
         (Kind::Pair, _) | (Kind::OneWay, 0..5) => other,
-        (Kind::OneWay, 5..8) => Towards::Nodes,
-        (Kind::OneWay, _) => Towards::Clients,
-        _ => Towards::All,
+        (Kind::OneWay, 5..8) => Destination::Nodes,
+        (Kind::OneWay, _) => Destination::Clients,
+        _ => Destination::All,
     };
-    Fault { kind, node, towards, begin, end }
+    Fault { kind, node, destination, begin, end }
 }
 
 #[cfg(test)]

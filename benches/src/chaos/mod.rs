@@ -15,12 +15,12 @@ use crate::{
     cluster::{Cluster, ClusterSpec, disk::SmallDisk, net::Net, timeline::Timeline},
     crash::{
         audit,
-        work::{self, Crew, Shared, Worker},
+        work::{self, Workload, Shared, Worker},
     },
     node::{Scratch, interrupted},
 };
 use anyhow::{Context, Result, bail, ensure};
-use faults::{Fault, Kind, Ms, Towards};
+use faults::{Fault, Kind, Ms, Destination};
 use millpond_client::Client;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::{
@@ -40,11 +40,11 @@ const ROUND_MS: std::ops::Range<Ms> = 10_000..25_000;
 /// Minimum duration of a round, including the last one.
 const ROUND_MS_MIN: Ms = 5_000;
 /// Rounds per trial.
-const ERA_ROUNDS: std::ops::RangeInclusive<usize> = 2..=4;
+const TRIAL_ROUNDS: std::ops::RangeInclusive<usize> = 2..=4;
 /// Time allowed for the cluster to become healthy after the last fault.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for the workers to quiesce once the cluster is healthy.
-const REST_TIMEOUT: Duration = Duration::from_secs(90);
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time allowed for reading back all data.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Age of the oldest request at which a connection is closed. Network faults can last longer.
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &ChaosArgs, common: &Common) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("starting the chaos test")?;
     let done = runtime.block_on(async {
         tokio::select! {
-            done = eras(args, common, seed) => done,
+            done = run_trials(args, common, seed) => done,
             why = interrupted() => bail!("{why}"),
         }
     });
@@ -73,24 +73,24 @@ pub(crate) fn run(args: &ChaosArgs, common: &Common) -> Result<()> {
     done?.print(common.json)
 }
 
-async fn eras(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summary> {
+async fn run_trials(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summary> {
     let mut scratch = Scratch::new(args.dir.as_deref(), "chaos", args.keep)?;
     let mut summary = Summary::new(seed);
     let began = Instant::now();
     let length = u64::try_from(args.duration.as_millis()).unwrap_or(u64::MAX);
     let mut number = 0;
     while summary.load_ms < length {
-        let mut dice = SmallRng::seed_from_u64(seed.wrapping_add(number));
-        let rounds = dice.random_range(ERA_ROUNDS);
+        let mut rng = SmallRng::seed_from_u64(seed.wrapping_add(number));
+        let rounds = rng.random_range(TRIAL_ROUNDS);
         let dir = scratch.path().join(format!("{number:04}"));
-        let done = era(args, &dir, dice, rounds, length, &mut summary, common.quiet).await;
+        let done = run_trial(args, &dir, rng, rounds, length, &mut summary, common.quiet).await;
         let failure = || {
             let options = [(args.no_netns, " --no-netns"), (args.no_trims, " --no-trims"), (args.full_disks, " --full-disks")];
             let options: String = options.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| *name).collect();
             let duration = humantime::format_duration(args.duration);
             format!(
                 "seed {seed}, {}; data, logs and the timeline are in {}; to reproduce: `millpond bench chaos --seed {seed} --duration {duration} --nodes {}{options}`",
-                summary.so_far(),
+                summary.progress(),
                 dir.display(),
                 args.nodes
             )
@@ -106,29 +106,29 @@ async fn eras(args: &ChaosArgs, common: &Common, seed: u64) -> Result<Summary> {
 }
 
 /// Runs one trial: several rounds on the same directory.
-async fn era(args: &ChaosArgs, dir: &Path, dice: SmallRng, rounds: usize, length: u64, summary: &mut Summary, quiet: bool) -> Result<()> {
-    let mut era = Era::begin(args, dir, dice, summary, quiet).await?;
+async fn run_trial(args: &ChaosArgs, dir: &Path, rng: SmallRng, rounds: usize, length: u64, summary: &mut Summary, quiet: bool) -> Result<()> {
+    let mut trial = Trial::begin(args, dir, rng, summary, quiet).await?;
     for _ in 0..rounds {
         let left = length.saturating_sub(summary.load_ms);
         if left == 0 {
             break;
         }
-        era.round(Ms::try_from(left).unwrap_or(Ms::MAX), summary).await?;
+        trial.round(Ms::try_from(left).unwrap_or(Ms::MAX), summary).await?;
         summary.rounds += 1;
         if !quiet {
-            eprintln!("{}", summary.so_far());
+            eprintln!("{}", summary.progress());
         }
     }
-    era.end(summary).await
+    trial.end(summary).await
 }
 
 /// State of a trial: several rounds on the same directory.
-struct Era {
+struct Trial {
     /// Declared before `disks`, so that the nodes are dropped first.
     cluster: Cluster,
     disks: Vec<SmallDisk>,
     kinds: Vec<Kind>,
-    dice: SmallRng,
+    rng: SmallRng,
     shared: Shared,
     auditor: Client,
     workers: Vec<Worker>,
@@ -137,8 +137,8 @@ struct Era {
     logs: Vec<(PathBuf, u64)>,
 }
 
-impl Era {
-    async fn begin(args: &ChaosArgs, dir: &Path, mut dice: SmallRng, summary: &mut Summary, quiet: bool) -> Result<Self> {
+impl Trial {
+    async fn begin(args: &ChaosArgs, dir: &Path, mut rng: SmallRng, summary: &mut Summary, quiet: bool) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let timeline = Timeline::new(dir)?;
         let net = if args.no_netns { None } else { Some(Net::new(args.nodes)?) };
@@ -147,7 +147,7 @@ impl Era {
             None => summary.note("network faults were not injected (--no-netns)"),
             Some(net) => {
                 kinds.extend([Kind::Cut, Kind::OneWay, Kind::Pair]);
-                if net.can_slow() {
+                if net.can_throttle() {
                     kinds.push(Kind::Slow);
                 } else {
                     summary.note("links were not throttled: this kernel has no `tc` token bucket");
@@ -176,11 +176,11 @@ impl Era {
         if !quiet {
             eprintln!("{} nodes at {}", args.nodes, cluster.addresses().join(", "));
         }
-        cluster.whole(WHOLE_TIMEOUT).await.context("after the first start")?;
+        cluster.wait_healthy(HEALTHY_TIMEOUT).await.context("after the first start")?;
         let shared = Shared::default();
-        let crew = Crew {
+        let workload = Workload {
             producers: args.producers,
-            weaker: false,
+            weak_acks: false,
             partitions: u32::try_from(args.partitions).context("too many partitions")?,
             trims: !args.no_trims,
             members: 2,
@@ -188,31 +188,31 @@ impl Era {
             request_timeout: REQUEST_TIMEOUT,
         };
         let servers = cluster.addresses().join(",");
-        let workers = work::hire(&servers, &shared, &mut dice, &crew).await?;
+        let workers = work::create_workers(&servers, &shared, &mut rng, &workload).await?;
         let auditor = work::auditor(&servers, REQUEST_TIMEOUT).await?;
         let logs = cluster.logs().into_iter().map(|log| (log, 0)).collect();
-        Ok(Self { cluster, disks, kinds, dice, shared, auditor, workers, timeline, logs })
+        Ok(Self { cluster, disks, kinds, rng, shared, auditor, workers, timeline, logs })
     }
 
     async fn round(&mut self, length_max: Ms, summary: &mut Summary) -> Result<()> {
-        let length = self.dice.random_range(ROUND_MS).min(length_max).max(ROUND_MS_MIN);
-        let plan = faults::plan(&mut self.dice, self.logs.len(), &self.kinds, length);
-        self.timeline.say(&format!("round {} of {length} ms, {} faults", summary.rounds + 1, plan.len()))?;
-        self.shared.rest.send_replace(false);
+        let length = self.rng.random_range(ROUND_MS).min(length_max).max(ROUND_MS_MIN);
+        let plan = faults::plan(&mut self.rng, self.logs.len(), &self.kinds, length);
+        self.timeline.record(&format!("round {} of {length} ms, {} faults", summary.rounds + 1, plan.len()))?;
+        self.shared.quiesce.send_replace(false);
         let mut working = JoinSet::new();
         let mut names = Vec::new();
         for worker in self.workers.drain(..) {
             names.push(worker.name.clone());
             working.spawn(worker.work());
         }
-        self.suffer(&plan, length, summary).await?;
+        self.run_plan(&plan, length, summary).await?;
         summary.load_ms += u64::from(length);
-        self.timeline.say("all faults are over")?;
-        self.cluster.up().await?;
-        summary.whole.push(self.cluster.whole(WHOLE_TIMEOUT).await?);
-        self.timeline.say("healthy")?;
-        self.shared.rest.send_replace(true);
-        let resting = async {
+        self.timeline.record("all faults are over")?;
+        self.cluster.start_all().await?;
+        summary.whole.push(self.cluster.wait_healthy(HEALTHY_TIMEOUT).await?);
+        self.timeline.record("healthy")?;
+        self.shared.quiesce.send_replace(true);
+        let quiescing = async {
             while let Some(done) = working.join_next().await {
                 let worker = done.context("a worker of the chaos test")?;
                 names.retain(|name| *name != worker.name);
@@ -220,36 +220,36 @@ impl Era {
             }
             anyhow::Ok(())
         };
-        let rested = timeout(REST_TIMEOUT, resting).await;
-        rested.map_err(|_| anyhow::anyhow!("workers still running {REST_TIMEOUT:?} after the cluster recovered: {}", names.join(", ")))??;
+        let quiesced = timeout(QUIESCE_TIMEOUT, quiescing).await;
+        quiesced.map_err(|_| anyhow::anyhow!("workers still running {QUIESCE_TIMEOUT:?} after the cluster recovered: {}", names.join(", ")))??;
         // Sort so that random choices do not depend on the order in which the workers finished.
         self.workers.sort_by(|a, b| a.name.cmp(&b.name));
         self.check(summary).await
     }
 
     /// Injects and clears the faults of `plan` on schedule.
-    async fn suffer(&mut self, plan: &[Fault], length: Ms, summary: &mut Summary) -> Result<()> {
+    async fn run_plan(&mut self, plan: &[Fault], length: Ms, summary: &mut Summary) -> Result<()> {
         let began = tokio::time::Instant::now();
         let mut events: Vec<(Ms, bool, &Fault)> = plan.iter().flat_map(|f| [(f.begin, true, f), (f.end, false, f)]).collect();
         // At equal times, starts sort before ends: a fault may have zero duration.
         events.sort_by_key(|(at, begins, _)| (*at, !begins));
         for (at, begins, fault) in events {
             sleep_until(began + Duration::from_millis(at.into())).await;
-            self.cluster.look().await?;
+            self.cluster.check_nodes().await?;
             if begins {
-                self.timeline.say(&fault.to_string())?;
-                self.begins(fault).await.with_context(|| format!("{fault}"))?;
+                self.timeline.record(&fault.to_string())?;
+                self.inject_fault(fault).await.with_context(|| format!("{fault}"))?;
                 summary.count(fault.kind);
             } else {
-                self.ends(fault).with_context(|| format!("ending: {fault}"))?;
-                self.timeline.say(&format!("node {} no longer {}", fault.node + 1, fault.kind.name()))?;
+                self.clear_fault(fault).with_context(|| format!("ending: {fault}"))?;
+                self.timeline.record(&format!("node {} no longer {}", fault.node + 1, fault.kind.name()))?;
             }
         }
         sleep_until(began + Duration::from_millis(length.into())).await;
-        self.cluster.look().await
+        self.cluster.check_nodes().await
     }
 
-    async fn begins(&mut self, fault: &Fault) -> Result<()> {
+    async fn inject_fault(&mut self, fault: &Fault) -> Result<()> {
         let node = fault.node;
         match fault.kind {
             Kind::Kill => return self.cluster.kill(node).await,
@@ -259,13 +259,13 @@ impl Era {
         }
         let net = self.net()?;
         match fault.kind {
-            Kind::Slow => net.slow(node),
-            Kind::Cut => net.cut(node),
-            _ => self.paths(fault).into_iter().try_for_each(|(from, to)| net.shut(from, to)),
+            Kind::Slow => net.throttle(node),
+            Kind::Cut => net.isolate(node),
+            _ => self.paths(fault).into_iter().try_for_each(|(from, to)| net.block(from, to)),
         }
     }
 
-    fn ends(&mut self, fault: &Fault) -> Result<()> {
+    fn clear_fault(&mut self, fault: &Fault) -> Result<()> {
         let node = fault.node;
         match fault.kind {
             Kind::Kill => return self.cluster.launch(node),
@@ -275,9 +275,9 @@ impl Era {
         }
         let net = self.net()?;
         match fault.kind {
-            Kind::Slow => net.quicken(node),
-            Kind::Cut => net.mend(node),
-            _ => self.paths(fault).into_iter().try_for_each(|(from, to)| net.open(from, to)),
+            Kind::Slow => net.unthrottle(node),
+            Kind::Cut => net.heal(node),
+            _ => self.paths(fault).into_iter().try_for_each(|(from, to)| net.unblock(from, to)),
         }
     }
 
@@ -288,11 +288,11 @@ impl Era {
     /// Returns the `(from, to)` routes that a fault blocks; `None` stands for the clients.
     fn paths(&self, fault: &Fault) -> Vec<(usize, Option<usize>)> {
         let node = fault.node;
-        match (fault.kind, fault.towards) {
-            (Kind::Pair, Towards::Node(other)) => vec![(node, Some(other)), (other, Some(node))],
-            (_, Towards::Node(other)) => vec![(node, Some(other))],
-            (_, Towards::Clients) => vec![(node, None)],
-            (_, Towards::Nodes | Towards::All) => {
+        match (fault.kind, fault.destination) {
+            (Kind::Pair, Destination::Node(other)) => vec![(node, Some(other)), (other, Some(node))],
+            (_, Destination::Node(other)) => vec![(node, Some(other))],
+            (_, Destination::Clients) => vec![(node, None)],
+            (_, Destination::Nodes | Destination::All) => {
                 (0..self.logs.len()).filter(|other| *other != node).map(|other| (node, Some(other))).collect()
             }
         }
@@ -301,22 +301,22 @@ impl Era {
     /// Checks all invariants while the workers are quiescent.
     async fn check(&mut self, summary: &mut Summary) -> Result<()> {
         timeout(AUDIT_TIMEOUT, audit::audit(&self.auditor, &self.shared)).await.context("the audit timed out")??;
-        self.cluster.look().await?;
-        self.look_into_logs()?;
+        self.cluster.check_nodes().await?;
+        self.check_logs()?;
         {
             let ledger = self.shared.ledger();
-            let wrong = &ledger.wrong;
-            ensure!(wrong.count == 0, "{} differences:\n  {}", wrong.count, wrong.listed.join("\n  "));
+            let violations = &ledger.violations;
+            ensure!(violations.count == 0, "{} differences:\n  {}", violations.count, violations.listed.join("\n  "));
         }
         let compared = timeout(AUDIT_TIMEOUT, replicas::compare(&self.cluster.addresses()[0]))
             .await
             .context("the replica comparison timed out")?;
         summary.compared(&compared?);
-        self.timeline.say("checked")
+        self.timeline.record("checked")
     }
 
     /// Scans the server logs for panics and errors, which are bugs even if no data was lost.
-    fn look_into_logs(&mut self) -> Result<()> {
+    fn check_logs(&mut self) -> Result<()> {
         for (log, read) in &mut self.logs {
             let mut file = File::open(&*log).context("opening a server's log")?;
             file.seek(SeekFrom::Start(*read))?;
@@ -334,22 +334,22 @@ impl Era {
 
     /// Kills or gracefully stops all nodes, restarts them and checks again. The final shutdown must be clean.
     async fn end(mut self, summary: &mut Summary) -> Result<()> {
-        if self.dice.random_bool(0.7) {
-            self.timeline.say("all nodes are killed")?;
+        if self.rng.random_bool(0.7) {
+            self.timeline.record("all nodes are killed")?;
             for node in 0..self.logs.len() {
                 self.cluster.kill(node).await?;
             }
             summary.killed_all += 1;
         } else {
-            self.timeline.say("all nodes are stopped")?;
+            self.timeline.record("all nodes are stopped")?;
             self.cluster.stop().await?;
             summary.stopped_all += 1;
         }
-        self.cluster.up().await?;
-        self.cluster.whole(WHOLE_TIMEOUT).await.context("after all nodes were started again")?;
+        self.cluster.start_all().await?;
+        self.cluster.wait_healthy(HEALTHY_TIMEOUT).await.context("after all nodes were started again")?;
         self.check(summary).await.context("after all nodes were started again")?;
         self.cluster.stop().await?;
-        self.look_into_logs()?;
+        self.check_logs()?;
         summary.add(&self.shared.ledger());
         Ok(())
     }

@@ -4,7 +4,7 @@
 
 use crate::{
     cluster::health::metadata,
-    system::native::conn::{Conn, answer, describe},
+    system::native::conn::{Conn, decode_reply, describe},
 };
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -25,13 +25,13 @@ const CATCH_UP: Duration = Duration::from_secs(20);
 /// Bytes per fetch.
 const FETCH_BYTES: u32 = 4 << 20;
 /// Timeout of one response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of differences listed.
 const LISTED_MAX: usize = 8;
 
 /// Amount of data covered by a comparison.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Compared {
+pub(crate) struct CompareStats {
     pub(crate) partitions: u64,
     pub(crate) replicas: u64,
     pub(crate) batches: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Compared {
 
 /// Digest of one replica's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Held {
+struct ReplicaDigest {
     start: u64,
     end: u64,
     /// Last offset and hash of each batch, keyed by base offset.
@@ -59,16 +59,16 @@ struct Partition {
 const CATALOG: &str = "__meta";
 
 /// Compares all replicas of all partitions of a cluster without writers, except those of the catalog.
-pub(crate) async fn compare(address: &str) -> Result<Compared> {
-    let mut compared = Compared::default();
+pub(crate) async fn compare(address: &str) -> Result<CompareStats> {
+    let mut compared = CompareStats::default();
     let mut conns = BTreeMap::new();
     for partition in partitions(address).await?.into_iter().filter(|partition| partition.topic != CATALOG) {
         let (topic, number) = (&partition.topic, partition.number);
-        let held = same(&partition, &mut conns).await.with_context(|| format!("comparing the replicas of {topic}-{number}"))?;
+        let digest = wait_until_equal(&partition, &mut conns).await.with_context(|| format!("comparing the replicas of {topic}-{number}"))?;
         compared.partitions += 1;
         compared.replicas += partition.replicas.len() as u64;
-        compared.batches += held.batches.len() as u64;
-        compared.bytes += held.bytes;
+        compared.batches += digest.batches.len() as u64;
+        compared.bytes += digest.bytes;
     }
     Ok(compared)
 }
@@ -91,20 +91,20 @@ async fn partitions(address: &str) -> Result<Vec<Partition>> {
 }
 
 /// Reads all replicas until they match and returns their digest, or fails with the differences.
-async fn same(partition: &Partition, conns: &mut BTreeMap<String, Conn>) -> Result<Held> {
+async fn wait_until_equal(partition: &Partition, conns: &mut BTreeMap<String, Conn>) -> Result<ReplicaDigest> {
     let until = Instant::now() + CATCH_UP;
     loop {
         let mut all = Vec::new();
         for (node, addresses) in &partition.replicas {
-            all.push((*node, hold(partition, addresses, conns).await.with_context(|| format!("fetching from node {node}"))?));
+            all.push((*node, read_replica(partition, addresses, conns).await.with_context(|| format!("fetching from node {node}"))?));
         }
-        let Some(((node, first), others)) = all.split_first() else { return Ok(Held::default()) };
-        let differences: Vec<String> = others.iter().flat_map(|(other, held)| differ((*node, first), (*other, held))).collect();
+        let Some(((node, first), others)) = all.split_first() else { return Ok(ReplicaDigest::default()) };
+        let differences: Vec<String> = others.iter().flat_map(|(other, digest)| diff((*node, first), (*other, digest))).collect();
         if differences.is_empty() {
             return Ok(first.clone());
         }
         // What is committed does not change: two replicas that disagree about an offset will not agree later.
-        let lags = all.iter().any(|(_, held)| (held.start, held.end) != (first.start, first.end));
+        let lags = all.iter().any(|(_, digest)| (digest.start, digest.end) != (first.start, first.end));
         if !lags || Instant::now() > until {
             bail!("replicas differ:\n  {}", differences.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join("\n  "));
         }
@@ -112,20 +112,20 @@ async fn same(partition: &Partition, conns: &mut BTreeMap<String, Conn>) -> Resu
     }
 }
 
-fn differ((a, held_a): (u64, &Held), (b, held_b): (u64, &Held)) -> Vec<String> {
+fn diff((a, digest_a): (u64, &ReplicaDigest), (b, digest_b): (u64, &ReplicaDigest)) -> Vec<String> {
     let mut out = Vec::new();
-    if (held_a.start, held_a.end) != (held_b.start, held_b.end) {
-        out.push(format!("node {a} has {}..{}, node {b} has {}..{}", held_a.start, held_a.end, held_b.start, held_b.end));
+    if (digest_a.start, digest_a.end) != (digest_b.start, digest_b.end) {
+        out.push(format!("node {a} has {}..{}, node {b} has {}..{}", digest_a.start, digest_a.end, digest_b.start, digest_b.end));
     }
-    let starts = held_a.batches.keys().chain(held_b.batches.keys());
-    let (from, to) = (held_a.start.max(held_b.start), held_a.end.min(held_b.end));
+    let starts = digest_a.batches.keys().chain(digest_b.batches.keys());
+    let (from, to) = (digest_a.start.max(digest_b.start), digest_a.end.min(digest_b.end));
     let mut offsets: Vec<u64> = starts.copied().filter(|offset| (from..to).contains(offset)).collect();
     offsets.sort_unstable();
     offsets.dedup();
     for offset in offsets {
-        let (in_a, in_b) = (held_a.batches.get(&offset), held_b.batches.get(&offset));
+        let (in_a, in_b) = (digest_a.batches.get(&offset), digest_b.batches.get(&offset));
         if in_a != in_b {
-            let show = |held: Option<&(u64, u64)>| held.map_or("none".into(), |(last, hash)| format!("..={last} {hash:016x}"));
+            let show = |digest: Option<&(u64, u64)>| digest.map_or("none".into(), |(last, hash)| format!("..={last} {hash:016x}"));
             out.push(format!("batch at {offset}: node {a} has {}, node {b} has {}", show(in_a), show(in_b)));
         }
     }
@@ -133,48 +133,48 @@ fn differ((a, held_a): (u64, &Held), (b, held_b): (u64, &Held)) -> Vec<String> {
 }
 
 /// Reads a node's entire replica of a partition.
-async fn hold(partition: &Partition, addresses: &[String], conns: &mut BTreeMap<String, Conn>) -> Result<Held> {
+async fn read_replica(partition: &Partition, addresses: &[String], conns: &mut BTreeMap<String, Conn>) -> Result<ReplicaDigest> {
     let mut refused = Vec::new();
     for address in addresses {
         let mut conn = match conns.remove(address) {
             Some(conn) => conn,
             None => Conn::open(address).await?,
         };
-        match timeout(ANSWER_TIMEOUT * 3, read(partition, &mut conn)).await {
+        match timeout(RESPONSE_TIMEOUT * 3, read(partition, &mut conn)).await {
             Err(_) => bail!("fetch from {address} timed out"),
             Ok(Err(error)) => refused.push(format!("{address}: {error:#}")),
-            Ok(Ok(held)) => {
+            Ok(Ok(digest)) => {
                 conns.insert(address.clone(), conn);
-                return Ok(held);
+                return Ok(digest);
             }
         }
     }
     bail!("no core of the node serves the replica: {}", refused.join("; "))
 }
 
-async fn read(partition: &Partition, conn: &mut Conn) -> Result<Held> {
-    let mut held = Held::default();
+async fn read(partition: &Partition, conn: &mut Conn) -> Result<ReplicaDigest> {
+    let mut digest = ReplicaDigest::default();
     let mut next = 0;
     loop {
         let (found, batches) = fetch(partition, next, conn).await?;
         // The log start offset can advance at any time.
         if next < found.start_offset {
             next = found.start_offset;
-            held = Held::default();
+            digest = ReplicaDigest::default();
             continue;
         }
-        (held.start, held.end) = (found.start_offset, found.end_offset);
-        held.take(&batches)?;
+        (digest.start, digest.end) = (found.start_offset, found.end_offset);
+        digest.add_batches(&batches)?;
         if found.next_offset <= next {
-            ensure!(next == held.end, "reading ended at {next}, before the end at {}", held.end);
-            return Ok(held);
+            ensure!(next == digest.end, "reading ended at {next}, before the end at {}", digest.end);
+            return Ok(digest);
         }
         next = found.next_offset;
     }
 }
 
-impl Held {
-    fn take(&mut self, mut batches: &[u8]) -> Result<()> {
+impl ReplicaDigest {
+    fn add_batches(&mut self, mut batches: &[u8]) -> Result<()> {
         while !batches.is_empty() {
             let header = Header::parse(batches).context("parsing a fetched batch")?;
             let batch = batches.split_off(..header.batch_len).context("fetched batch is truncated")?;
@@ -198,8 +198,8 @@ async fn fetch(partition: &Partition, offset: u64, conn: &mut Conn) -> Result<(m
     };
     let fetch = Fetch { partitions: vec![wanted], bytes_max: FETCH_BYTES, any_replica: true, ..Fetch::default() };
     conn.send(&encode(Kind::Fetch, Flags::REQUEST, 1, &fetch, 0), &[])?;
-    let frame = timeout(ANSWER_TIMEOUT, conn.frame()).await.context("fetch timed out")??;
-    let reply: FetchReply = answer(&frame)?;
+    let frame = timeout(RESPONSE_TIMEOUT, conn.frame()).await.context("fetch timed out")??;
+    let reply: FetchReply = decode_reply(&frame)?;
     let [found] = <[_; 1]>::try_from(reply.partitions).map_err(|all| anyhow::anyhow!("expected one partition in the fetch response, got {}", all.len()))?;
     match &found.failure {
         // The response carries the log start offset.

@@ -1,8 +1,8 @@
 //! Final report of the chaos test.
 
-use super::{faults::Kind, replicas::Compared};
+use super::{faults::Kind, replicas::CompareStats};
 use crate::{
-    crash::ledger::{Ledger, Sums},
+    crash::ledger::{Ledger, Totals},
     units::{show_bytes, show_count, show_ns},
 };
 use anyhow::{Context, Result};
@@ -25,7 +25,7 @@ pub(super) struct Summary {
     whole_p50_s: f64,
     whole_max_s: f64,
     #[serde(flatten)]
-    sums: Sums,
+    sums: Totals,
     replicas_compared: u64,
     batches_compared: u64,
     bytes_compared: u64,
@@ -52,7 +52,7 @@ impl Summary {
     }
 
     /// Adds the counts of a replica comparison.
-    pub(super) fn compared(&mut self, more: &Compared) {
+    pub(super) fn compared(&mut self, more: &CompareStats) {
         self.replicas_compared += more.replicas;
         self.batches_compared += more.batches;
         self.bytes_compared += more.bytes;
@@ -61,11 +61,11 @@ impl Summary {
     /// Adds the counts of one trial.
     pub(super) fn add(&mut self, more: &Ledger) {
         self.sums.add(more.sums);
-        more.excuses.iter().for_each(|(why, count)| *self.undelivered_why.entry(why.clone()).or_default() += count);
+        more.tolerated_failures.iter().for_each(|(why, count)| *self.undelivered_why.entry(why.clone()).or_default() += count);
     }
 
     /// Returns a progress line.
-    pub(super) fn so_far(&self) -> String {
+    pub(super) fn progress(&self) -> String {
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
         format!("round {}, {:.0} s of load: {}", self.rounds, self.load_ms as f64 / 1e3, faults.join(", "))
     }
@@ -83,7 +83,7 @@ impl Summary {
         }
     }
 
-    fn why(&self) -> String {
+    fn undelivered_reasons(&self) -> String {
         self.undelivered_why.iter().map(|(why, count)| format!("; {count}: {why}")).collect()
     }
 
@@ -94,7 +94,7 @@ impl Summary {
         rows.extend([
             ("all nodes", format!("{} killed at once, {} stopped", self.killed_all, self.stopped_all)),
             ("records", format!("{} sent, {} acknowledged, {} read and compared", count(sums.sent), count(sums.acked), count(sums.read))),
-            ("not delivered", format!("{} to short-lived topics{}", count(sums.undelivered), self.why())),
+            ("not delivered", format!("{} to short-lived topics{}", count(sums.undelivered), self.undelivered_reasons())),
             ("offsets", format!("{} committed", count(sums.commits))),
             ("topics", format!("{} created, {} deleted, {} trims", sums.topics_created, sums.topics_deleted, count(sums.trims))),
             (

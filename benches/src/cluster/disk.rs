@@ -13,7 +13,7 @@ const BYTES: u64 = 3 << 30;
 /// A mounted disk image. Unmounted on drop; the image file is kept for debugging.
 #[derive(Debug)]
 pub(crate) struct SmallDisk {
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl SmallDisk {
@@ -26,11 +26,11 @@ impl SmallDisk {
         run("mkfs.ext4", &[Path::new("-q"), Path::new("-F"), &image]).with_context(doing)?;
         fs::create_dir_all(at).with_context(doing)?;
         run("mount", &[Path::new("-o"), Path::new("loop"), &image, at]).with_context(doing)?;
-        Ok(Self { at: at.to_owned() })
+        Ok(Self { mount_point: at.to_owned() })
     }
 
     fn filler(&self) -> PathBuf {
-        self.at.join("filler")
+        self.mount_point.join("filler")
     }
 
     /// Allocates all remaining space.
@@ -58,14 +58,14 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        if let Err(error) = run("umount", &[&self.at]) {
+        if let Err(error) = run("umount", &[&self.mount_point]) {
             tracing::warn!(%error, "failed to unmount disk");
         }
     }
 }
 
-fn run(program: &str, words: &[&Path]) -> Result<()> {
-    let out = Command::new(program).args(words).output().with_context(|| format!("running `{program}`"))?;
+fn run(program: &str, args: &[&Path]) -> Result<()> {
+    let out = Command::new(program).args(args).output().with_context(|| format!("running `{program}`"))?;
     if !out.status.success() {
         bail!("`{program}`: {}", String::from_utf8_lossy(&out.stderr).trim());
     }

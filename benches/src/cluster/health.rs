@@ -9,21 +9,21 @@ use tokio::time::{sleep, timeout};
 /// Default replication factor, given enough nodes.
 const REPLICAS: usize = 3;
 /// Timeout of a health request, including the time the node waits for its peers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between health checks.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until each node reports that all nodes are up, every partition has a leader and no replica is missing or behind.
-pub(crate) async fn whole(addresses: &[String], within: Duration) -> Result<()> {
+pub(crate) async fn wait_healthy(addresses: &[String], within: Duration) -> Result<()> {
     let until = Instant::now() + within;
     loop {
         let mut missing = Vec::new();
         for address in addresses {
-            match timeout(ANSWER_TIMEOUT, missing_at(address, addresses.len())).await {
+            match timeout(RESPONSE_TIMEOUT, problem_at(address, addresses.len())).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(what))) => missing.push(format!("{address}: {what}")),
                 Ok(Err(error)) => missing.push(format!("{address}: {error:#}")),
-                Err(_) => missing.push(format!("{address}: no response within {ANSWER_TIMEOUT:?}")),
+                Err(_) => missing.push(format!("{address}: no response within {RESPONSE_TIMEOUT:?}")),
             }
         }
         if missing.is_empty() {
@@ -32,26 +32,26 @@ pub(crate) async fn whole(addresses: &[String], within: Duration) -> Result<()> 
         if Instant::now() > until {
             bail!("the cluster is not healthy after {within:?}:\n  {}", missing.join("\n  "));
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the first health problem that a node reports for a cluster of `nodes` nodes.
-pub(crate) async fn missing_at(address: &str, nodes: usize) -> Result<Option<String>> {
+pub(crate) async fn problem_at(address: &str, nodes: usize) -> Result<Option<String>> {
     let mut conn = Conn::open(address).await?;
-    let cluster: DescribeClusterReply = conn.ask(Kind::DescribeCluster, &DescribeCluster {}).await?;
+    let cluster: DescribeClusterReply = conn.request(Kind::DescribeCluster, &DescribeCluster {}).await?;
     let metadata = metadata(&mut conn).await?;
-    Ok(missing(&cluster, &metadata, nodes))
+    Ok(find_problem(&cluster, &metadata, nodes))
 }
 
 /// Fetches the metadata of all topics, including internal ones.
 pub(crate) async fn metadata(conn: &mut Conn) -> Result<MetadataReply> {
-    conn.ask(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() })
+    conn.request(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() })
         .await
         .context("fetching metadata")
 }
 
-fn missing(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usize) -> Option<String> {
+fn find_problem(cluster: &DescribeClusterReply, metadata: &MetadataReply, nodes: usize) -> Option<String> {
     let up = cluster.nodes.iter().filter(|node| node.up).count();
     let named = |which: &[TopicPartitions]| which.iter().map(|t| format!("{} {:?}", t.topic, t.partitions)).collect::<Vec<_>>().join(", ");
     if up < nodes {

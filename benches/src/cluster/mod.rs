@@ -53,7 +53,7 @@ pub(crate) struct Cluster {
     spec: ClusterSpec,
     dir: PathBuf,
     /// Number of nodes ever created, used to number their directories.
-    born: usize,
+    nodes_created: usize,
     members: Vec<Member>,
     /// Declared after `members`, so that the processes exit before their namespaces are removed.
     net: Option<Net>,
@@ -78,7 +78,7 @@ impl Cluster {
     ///
     /// Does not wait for the cluster to become healthy.
     pub(crate) async fn start(spec: &ClusterSpec, dir: &Path, net: Option<Net>) -> Result<Self> {
-        let mut cluster = Self { spec: spec.clone(), dir: dir.to_owned(), born: 0, members: Vec::new(), net };
+        let mut cluster = Self { spec: spec.clone(), dir: dir.to_owned(), nodes_created: 0, members: Vec::new(), net };
         for _ in 0..spec.nodes {
             cluster.add().await?;
         }
@@ -87,7 +87,7 @@ impl Cluster {
 
     /// Starts another node and waits until it is ready. Every node but the first joins the cluster.
     pub(crate) async fn add(&mut self) -> Result<()> {
-        let number = self.born;
+        let number = self.nodes_created;
         let name = format!("node-{}", number + 1);
         let mut one = NodeSpec::new(self.spec.program.as_deref(), &self.dir.join(&name), self.spec.cores.as_deref())?;
         if let Some(net) = &self.net {
@@ -100,7 +100,7 @@ impl Cluster {
         one.join = self.addresses();
         let node = one.start().await.with_context(|| format!("starting {name}"))?;
         self.members.push(Member { spec: one, state: State::Up(Box::new(node)) });
-        self.born += 1;
+        self.nodes_created += 1;
         Ok(())
     }
 
@@ -204,14 +204,14 @@ impl Cluster {
     }
 
     /// Marks nodes that have finished starting as up, and fails if a node has exited unexpectedly.
-    pub(crate) async fn look(&mut self) -> Result<()> {
+    pub(crate) async fn check_nodes(&mut self) -> Result<()> {
         for member in &mut self.members {
             let ready = matches!(&member.state, State::Starting(launch) if launch.is_finished());
             if ready {
-                member.settle().await?;
+                member.wait_ready().await?;
             }
             if let State::Up(node) = &mut member.state
-                && let Some(how) = node.ended()
+                && let Some(how) = node.exit_status()
             {
                 bail!("{} exited unexpectedly: {how}", member.spec.dir.display());
             }
@@ -220,19 +220,19 @@ impl Cluster {
     }
 
     /// Starts all nodes that are down and waits until every node is ready.
-    pub(crate) async fn up(&mut self) -> Result<()> {
+    pub(crate) async fn start_all(&mut self) -> Result<()> {
         for number in 0..self.members.len() {
             self.launch(number)?;
         }
         for member in &mut self.members {
-            member.settle().await?;
+            member.wait_ready().await?;
         }
-        self.look().await
+        self.check_nodes().await
     }
 
     /// Stops all nodes gracefully and concurrently, and waits for them to exit.
     pub(crate) async fn stop(&mut self) -> Result<()> {
-        self.up().await?;
+        self.start_all().await?;
         let mut stopping = Vec::new();
         for member in &mut self.members {
             if let State::Up(node) = mem::replace(&mut member.state, State::Down) {
@@ -260,16 +260,16 @@ impl Cluster {
     }
 
     /// Waits until every node reports a healthy cluster and returns the elapsed time. All nodes must be up.
-    pub(crate) async fn whole(&self, within: Duration) -> Result<Duration> {
+    pub(crate) async fn wait_healthy(&self, within: Duration) -> Result<Duration> {
         let began = Instant::now();
-        health::whole(&self.addresses(), within).await?;
+        health::wait_healthy(&self.addresses(), within).await?;
         Ok(began.elapsed())
     }
 }
 
 impl Member {
     /// Waits until a starting node is ready.
-    async fn settle(&mut self) -> Result<()> {
+    async fn wait_ready(&mut self) -> Result<()> {
         if let State::Starting(launch) = &mut self.state {
             let node = launch.await.context("starting a node")?;
             self.state = State::Up(Box::new(node.with_context(|| format!("starting {} again", self.spec.dir.display()))?));

@@ -13,7 +13,7 @@ use std::{net::Ipv4Addr, process::Command};
 /// Candidate subnets `198.18.N.0/24`, from the range reserved for benchmarks (RFC 2544).
 const SUBNETS: std::ops::Range<u8> = 0..64;
 /// A MAC address that no interface has.
-const NOBODY: &str = "02:4d:50:ff:ff:ff";
+const BLACKHOLE_MAC: &str = "02:4d:50:ff:ff:ff";
 /// `tc` parameters of a throttled link: 4 Mbit/s, with up to 300 ms of queueing.
 const SLOW: &str = "root tbf rate 4mbit burst 16kb latency 300ms";
 
@@ -25,7 +25,7 @@ pub(crate) struct Net {
     subnet: u8,
     nodes: usize,
     /// Whether the kernel supports throttling links.
-    can_slow: bool,
+    can_throttle: bool,
 }
 
 impl Net {
@@ -34,12 +34,12 @@ impl Net {
         let taken = ip("-o -4 addr").context("listing network addresses; is `ip` from iproute2 installed?")?;
         let free = |subnet: &u8| !taken.contains(&format!(" 198.18.{subnet}."));
         let subnet = SUBNETS.into_iter().find(free).context("no free subnet")?;
-        let mut net = Self { tag: format!("mp{:x}", std::process::id()), subnet, nodes, can_slow: false };
+        let mut net = Self { tag: format!("mp{:x}", std::process::id()), subnet, nodes, can_throttle: false };
         // After a partial failure, `Drop` removes what was created.
         net.make().context("creating network namespaces; run as root or pass --no-netns")?;
-        net.can_slow = net.slow(0).is_ok();
-        if net.can_slow {
-            net.quicken(0)?;
+        net.can_throttle = net.throttle(0).is_ok();
+        if net.can_throttle {
+            net.unthrottle(0)?;
         }
         Ok(net)
     }
@@ -58,8 +58,8 @@ impl Net {
             ip(&format!("-n {space} link set lo up"))?;
             ip(&format!("-n {space} link set eth0 up"))?;
             ip(&format!("neigh replace {} lladdr {} dev {bridge} nud permanent", self.address(node), mac(Some(node))))?;
-            self.open(node, None)?;
-            (0..self.nodes).filter(|to| *to != node).try_for_each(|to| self.open(node, Some(to)))?;
+            self.unblock(node, None)?;
+            (0..self.nodes).filter(|to| *to != node).try_for_each(|to| self.unblock(node, Some(to)))?;
         }
         Ok(())
     }
@@ -87,27 +87,27 @@ impl Net {
     }
 
     /// Returns whether the kernel supports throttling links.
-    pub(crate) fn can_slow(&self) -> bool {
-        self.can_slow
+    pub(crate) fn can_throttle(&self) -> bool {
+        self.can_throttle
     }
 
     /// Silently drops all traffic to and from a node.
-    pub(crate) fn cut(&self, node: usize) -> Result<()> {
+    pub(crate) fn isolate(&self, node: usize) -> Result<()> {
         ip(&format!("link set {} down", self.link(node))).map(drop)
     }
 
     /// Reconnects an isolated node.
-    pub(crate) fn mend(&self, node: usize) -> Result<()> {
+    pub(crate) fn heal(&self, node: usize) -> Result<()> {
         ip(&format!("link set {} up", self.link(node))).map(drop)
     }
 
     /// Drops packets from node `from` to node `to`, or to the clients if `to` is `None`.
-    pub(crate) fn shut(&self, from: usize, to: Option<usize>) -> Result<()> {
-        self.neighbour(from, to, NOBODY)
+    pub(crate) fn block(&self, from: usize, to: Option<usize>) -> Result<()> {
+        self.neighbour(from, to, BLACKHOLE_MAC)
     }
 
     /// Restores a blocked route.
-    pub(crate) fn open(&self, from: usize, to: Option<usize>) -> Result<()> {
+    pub(crate) fn unblock(&self, from: usize, to: Option<usize>) -> Result<()> {
         self.neighbour(from, to, &mac(to))
     }
 
@@ -117,13 +117,13 @@ impl Net {
     }
 
     /// Throttles a node's link in both directions.
-    pub(crate) fn slow(&self, node: usize) -> Result<()> {
+    pub(crate) fn throttle(&self, node: usize) -> Result<()> {
         run("tc", &format!("qdisc replace dev {} {SLOW}", self.link(node)))?;
         run("tc", &format!("-n {} qdisc replace dev eth0 {SLOW}", self.namespace(node))).map(drop)
     }
 
     /// Removes the throttle from a node's link.
-    pub(crate) fn quicken(&self, node: usize) -> Result<()> {
+    pub(crate) fn unthrottle(&self, node: usize) -> Result<()> {
         run("tc", &format!("qdisc del dev {} root", self.link(node)))?;
         run("tc", &format!("-n {} qdisc del dev eth0 root", self.namespace(node))).map(drop)
     }

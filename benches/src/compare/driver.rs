@@ -26,7 +26,7 @@ use tokio::{
 };
 
 /// Time allowed beyond the requested duration, for startup, connecting and the last acks.
-const BESIDE: Duration = Duration::from_secs(420);
+const GRACE_PERIOD: Duration = Duration::from_secs(420);
 /// Fixed heap size of a client JVM, enough for its 32 MiB buffer.
 const JVM: [&str; 2] = ["-Xms512m", "-Xmx512m"];
 /// Source shared by the Java clients.
@@ -72,7 +72,7 @@ pub(super) struct Load {
 
 /// The final JSON report of a load generator.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-pub(super) struct Said {
+pub(super) struct DriverReport {
     /// Name and version of the client library.
     pub(super) client: String,
     /// Client settings.
@@ -87,14 +87,14 @@ pub(super) struct Said {
     pub(super) missing: u64,
     /// The last error.
     pub(super) error: String,
-    pub(super) ack: Times,
+    pub(super) ack: Latencies,
     /// End-to-end latency, if the run had a consumer.
-    pub(super) end_to_end: Option<Times>,
+    pub(super) end_to_end: Option<Latencies>,
 }
 
 /// Latencies, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct Times {
+pub(super) struct Latencies {
     pub(super) count: u64,
     pub(super) p50_ns: u64,
     pub(super) p99_ns: u64,
@@ -104,7 +104,7 @@ pub(super) struct Times {
 /// Result of a load run.
 #[derive(Clone, Debug)]
 pub(super) struct Measured {
-    pub(super) said: Said,
+    pub(super) report: DriverReport,
     /// CPU time of the server within the window.
     pub(super) system_cpu: Cpu,
     /// CPU time of the load generator within the window.
@@ -118,8 +118,8 @@ pub(super) struct Measured {
 enum Line {
     Begin,
     End,
-    Figures(Box<Said>),
-    Remark,
+    Report(Box<DriverReport>),
+    Other,
 }
 
 impl Line {
@@ -128,14 +128,14 @@ impl Line {
             "measuring" => Self::Begin,
             "measured" => Self::End,
             figures if figures.starts_with('{') => {
-                Self::Figures(serde_json::from_str(figures).with_context(|| format!("parsing the client's report: {figures}"))?)
+                Self::Report(serde_json::from_str(figures).with_context(|| format!("parsing the client's report: {figures}"))?)
             }
-            _ => Self::Remark,
+            _ => Self::Other,
         })
     }
 }
 
-impl Said {
+impl DriverReport {
     /// Fails if the report shows errors, missing records or no acks.
     fn check(&self, name: &str) -> Result<()> {
         ensure!(self.failed == 0, "{} records of {name} failed, the last with: {}", self.failed, self.error);
@@ -179,38 +179,38 @@ impl Driver {
         let log = dir.join(format!("{}.log", self.name));
         let stderr = File::options().create(true).append(true).open(&log).with_context(|| format!("opening {}", log.display()))?;
         let mut command = self.command(dir).await?;
-        command.arg(format!("at={}", system.at())).arg(format!("values={}", load.values.display())).args(load.args());
+        command.arg(format!("at={}", system.address())).arg(format!("values={}", load.values.display())).args(load.args());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let mut process = Process::spawn(command, &load.cpus).with_context(|| format!("starting the client {}", self.name))?;
-        let at_most = load.warm_up + load.duration + BESIDE;
-        let done = timeout(at_most, self.listen(&mut process, system)).await;
+        let at_most = load.warm_up + load.duration + GRACE_PERIOD;
+        let done = timeout(at_most, self.read_output(&mut process, system)).await;
         let done = done.with_context(|| format!("timed out after {at_most:?}")).and_then(|done| done);
         done.with_context(|| format!("client {} failed; the end of its log:\n{}", self.name, tail(&log)))
     }
 
-    async fn listen(&self, process: &mut Process, system: &Running) -> Result<Measured> {
+    async fn read_output(&self, process: &mut Process, system: &Running) -> Result<Measured> {
         let mut lines = BufReader::new(process.stdout().context("client stdout is not a pipe")?).lines();
         let pid = process.pid()?;
-        let look = || anyhow::Ok((system.look()?, Usage::look(pid).context("reading the client's resource usage")?));
+        let sample = || anyhow::Ok((system.usage()?, Usage::sample(pid).context("reading the client's resource usage")?));
         let (mut begin, mut end) = (None, None);
-        let said = loop {
+        let report = loop {
             let Some(line) = lines.next_line().await.context("reading client output")? else {
-                let status = process.wait(BESIDE).await?;
+                let status = process.wait(GRACE_PERIOD).await?;
                 bail!("client exited with {status} without a report");
             };
             match Line::parse(&line)? {
-                Line::Begin => begin = Some(look()?),
-                Line::End => end = Some(look()?),
-                Line::Figures(said) => break *said,
-                Line::Remark => {}
+                Line::Begin => begin = Some(sample()?),
+                Line::End => end = Some(sample()?),
+                Line::Report(report) => break *report,
+                Line::Other => {}
             }
         };
-        let status = process.wait(BESIDE).await?;
+        let status = process.wait(GRACE_PERIOD).await?;
         ensure!(status.success(), "client exited with {status}");
-        said.check(self.name)?;
+        report.check(self.name)?;
         let ((system_before, driver_before), (system_after, driver_after)) = begin.zip(end).context("client did not print the measurement window markers")?;
         Ok(Measured {
-            said,
+            report,
             system_cpu: system_after.cpu.since(system_before.cpu),
             driver_cpu: driver_after.cpu.since(driver_before.cpu),
             rss_bytes: system_after.rss_bytes,

@@ -4,7 +4,7 @@
 
 use super::{
     driver::Driver,
-    system::{Home, System},
+    system::{Instance, System},
     tools::Jars,
 };
 use anyhow::{Context, Result};
@@ -38,7 +38,7 @@ const ID_LEN: usize = 22;
 
 /// Kafka's fsync policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Syncs {
+pub(super) enum SyncPolicy {
     /// Left to the operating system: Kafka's default.
     Never,
     /// Before each ack.
@@ -48,14 +48,14 @@ pub(super) enum Syncs {
 /// A single-node Apache Kafka server under comparison.
 pub(super) struct Kafka {
     pub(super) jars: Jars,
-    pub(super) syncs: Syncs,
+    pub(super) syncs: SyncPolicy,
     pub(super) drivers: Vec<Driver>,
 }
 
 impl Kafka {
     /// Returns the contents of `server.properties`.
-    fn settings(&self, home: &Home) -> String {
-        let (broker, controller) = (home.port(0), home.port(1));
+    fn settings(&self, instance: &Instance) -> String {
+        let (broker, controller) = (instance.port(0), instance.port(1));
         let mut out = format!(
             "process.roles=broker,controller\n\
              node.id=1\n\
@@ -68,18 +68,18 @@ impl Kafka {
              offsets.topic.replication.factor=1\n\
              transaction.state.log.replication.factor=1\n\
              transaction.state.log.min.isr=1\n",
-            home.data().display()
+            instance.data().display()
         );
-        if self.syncs == Syncs::EachAck {
+        if self.syncs == SyncPolicy::EachAck {
             out += "log.flush.interval.messages=1\n";
         }
         out
     }
 
     /// Returns a command that runs a Kafka main class with the given JVM flags.
-    fn java(&self, home: &Home, class: &str, jvm: &[&str]) -> Command {
+    fn java(&self, instance: &Instance, class: &str, jvm: &[&str]) -> Command {
         let mut command = Command::new("java");
-        command.args(jvm).arg(format!("-Dlog4j2.configurationFile={}", home.file("log4j2.properties").display()));
+        command.args(jvm).arg(format!("-Dlog4j2.configurationFile={}", instance.file("log4j2.properties").display()));
         command.arg("-cp").arg(self.jars.class_path()).arg(class);
         command
     }
@@ -88,15 +88,15 @@ impl Kafka {
 impl System for Kafka {
     fn name(&self) -> String {
         match self.syncs {
-            Syncs::Never => "kafka, defaults".into(),
-            Syncs::EachAck => "kafka, synced".into(),
+            SyncPolicy::Never => "kafka, defaults".into(),
+            SyncPolicy::EachAck => "kafka, synced".into(),
         }
     }
 
     fn describe(&self) -> Vec<(String, String)> {
         let syncs = match self.syncs {
-            Syncs::Never => "never by itself (its default)",
-            Syncs::EachAck => "before each ack (log.flush.interval.messages=1)",
+            SyncPolicy::Never => "never by itself (its default)",
+            SyncPolicy::EachAck => "before each ack (log.flush.interval.messages=1)",
         };
         vec![
             ("version".into(), self.jars.version.clone()),
@@ -110,21 +110,21 @@ impl System for Kafka {
         2
     }
 
-    fn prepare(&self, home: &Home) -> Result<Option<Command>> {
+    fn prepare(&self, instance: &Instance) -> Result<Option<Command>> {
         let write = |name: &str, text: &str| {
-            let path = home.file(name);
+            let path = instance.file(name);
             fs::write(&path, text).with_context(|| format!("writing {}", path.display())).map(|()| path)
         };
         write("log4j2.properties", LOG4J)?;
-        let settings = write("server.properties", &self.settings(home))?;
-        let mut command = self.java(home, "kafka.tools.StorageTool", &["-Xmx256M"]);
+        let settings = write("server.properties", &self.settings(instance))?;
+        let mut command = self.java(instance, "kafka.tools.StorageTool", &["-Xmx256M"]);
         command.args(["format", "--cluster-id", &id(&mut SmallRng::from_os_rng()), "--config"]).arg(settings);
         Ok(Some(command))
     }
 
-    fn command(&self, home: &Home) -> Result<Command> {
-        let mut command = self.java(home, "kafka.Kafka", &JVM);
-        command.arg(home.file("server.properties"));
+    fn command(&self, instance: &Instance) -> Result<Command> {
+        let mut command = self.java(instance, "kafka.Kafka", &JVM);
+        command.arg(instance.file("server.properties"));
         Ok(command)
     }
 
@@ -134,8 +134,8 @@ impl System for Kafka {
 }
 
 /// Generates a random cluster id.
-fn id(dice: &mut SmallRng) -> String {
-    let mut id: Vec<u8> = (0..ID_LEN - 1).map(|_| ID_CHARS[dice.random_range(0..ID_CHARS.len())]).collect();
+fn id(rng: &mut SmallRng) -> String {
+    let mut id: Vec<u8> = (0..ID_LEN - 1).map(|_| ID_CHARS[rng.random_range(0..ID_CHARS.len())]).collect();
     // The last character has two bits of the id, and four that are zero.
     id.push(b'A');
     String::from_utf8_lossy(&id).into_owned()

@@ -2,7 +2,7 @@
 
 use super::{
     driver::Driver,
-    system::{Home, System},
+    system::{Instance, System},
 };
 use anyhow::Result;
 use std::path::PathBuf;
@@ -54,17 +54,17 @@ impl System for Millpond {
         u16::try_from(self.cpus_max + 1).unwrap_or(u16::MAX)
     }
 
-    fn prepare(&self, _home: &Home) -> Result<Option<Command>> {
+    fn prepare(&self, _instance: &Instance) -> Result<Option<Command>> {
         Ok(None)
     }
 
-    fn command(&self, home: &Home) -> Result<Command> {
+    fn command(&self, instance: &Instance) -> Result<Command> {
         let mut command = Command::new(&self.program);
         // Do not inherit settings meant for another server.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MILLPOND_")) {
             command.env_remove(name);
         }
-        command.args(["serve", "--http", "off", "--listen"]).arg(home.at().to_string()).arg("--data").arg(home.data()).args(self.args());
+        command.args(["serve", "--http", "off", "--listen"]).arg(instance.address().to_string()).arg("--data").arg(instance.data()).args(self.args());
         Ok(command)
     }
 

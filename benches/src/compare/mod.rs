@@ -19,21 +19,21 @@ mod tools;
 mod wire;
 
 use crate::{
-    args::{Client, Common, CompareArgs, Payload, Rival},
+    args::{Client, Common, CompareArgs, Payload, OtherSystem},
     batches::Shape,
     machine::facts::Facts,
     node::{Scratch, interrupted},
     results::{
         Results,
-        compared::{Compared, Side, Unit},
+        compared::{Comparison, SystemInfo, Unit},
     },
     server::cpu_list,
     sys,
     units::show_bytes,
 };
 use anyhow::{Context, Result, bail, ensure};
-use driver::{Driver, Load, Program, Said};
-use figures::{Bounds, Kind, Value};
+use driver::{Driver, Load, Program, DriverReport};
+use figures::{Targets, Kind, Value};
 use indicatif::ProgressBar;
 use kafka::Kafka;
 use millpond::Millpond;
@@ -44,7 +44,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use system::{Home, Running, System, Topic};
+use system::{Instance, Running, System, Topic};
 use tokio::{task::spawn_blocking, time::sleep};
 use tools::Jars;
 
@@ -53,11 +53,11 @@ const TOPIC: &str = "compared";
 /// Number of distinct record values.
 const VALUES: u64 = 512;
 /// Idle time between two loads, after the file system has been synced.
-const REST: Duration = Duration::from_secs(2);
+const COOLDOWN: Duration = Duration::from_secs(2);
 /// Targets against a system that syncs before each ack.
-const AGAINST_SYNCED: Bounds = Bounds { throughput: Some(5.0), p99: Some(10.0), cpu: None, start: None, memory: None };
+const AGAINST_SYNCED: Targets = Targets { throughput: Some(5.0), p99: Some(10.0), cpu: None, start: None, memory: None };
 /// Targets against a system that does not sync: at least as fast, with a quarter of the memory.
-const AGAINST_DEFAULTS: Bounds = Bounds { throughput: Some(1.0), p99: Some(1.0), cpu: Some(1.0), start: Some(1.0), memory: Some(4.0) };
+const AGAINST_DEFAULTS: Targets = Targets { throughput: Some(1.0), p99: Some(1.0), cpu: Some(1.0), start: Some(1.0), memory: Some(4.0) };
 
 /// Runs the comparison. All child processes are terminated afterwards, even on failure.
 pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
@@ -83,9 +83,9 @@ async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) ->
     let mut scratch = Scratch::new(args.dir.as_deref(), "compare", false)?;
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let facts = Facts::read(scratch.path(), since.as_millis() as u64);
-    let stage = Stage { args, server_cpus, client_cpus, values: values(args, scratch.path())?, dir: scratch.path().to_owned(), progress };
+    let runner = Runner { args, server_cpus, client_cpus, values: values(args, scratch.path())?, dir: scratch.path().to_owned(), progress };
     let mut rounds = Vec::new();
-    let mut said = Vec::new();
+    let mut reports = Vec::new();
     for round in 0..args.rounds {
         let mut turns = Vec::new();
         for (system, _) in &rivals {
@@ -93,23 +93,23 @@ async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) ->
             if !common.quiet && progress.is_hidden() {
                 eprintln!("{what}");
             }
-            let turn = stage.turn(system, &what, &mut said).await.with_context(|| format!("{what}; logs are in {}", stage.dir.display()));
+            let turn = runner.run_system(system, &what, &mut reports).await.with_context(|| format!("{what}; logs are in {}", runner.dir.display()));
             turns.push(turn.inspect_err(|_| scratch.keep())?);
         }
         rounds.push(turns);
     }
-    let bounds: Vec<Bounds> = rivals.iter().map(|(_, bounds)| *bounds).collect();
-    let side = |(system, _): &(Arc<dyn System>, Bounds)| Side { name: system.name(), on: system.describe() };
-    let systems: Vec<Side> = rivals.iter().map(side).collect();
-    let rows = figures::rows(&rounds, &bounds);
+    let targets: Vec<Targets> = rivals.iter().map(|(_, targets)| *targets).collect();
+    let side = |(system, _): &(Arc<dyn System>, Targets)| SystemInfo { name: system.name(), on: system.describe() };
+    let systems: Vec<SystemInfo> = rivals.iter().map(side).collect();
+    let rows = figures::rows(&rounds, &targets);
     let remarks = figures::remarks(&rows, &systems, args.rate);
-    let compared = Compared { on: stage.on(&said), systems, rows, remarks };
+    let compared = Comparison { on: runner.settings(&reports), systems, rows, remarks };
     let names: Vec<String> = compared.systems.iter().map(|side| side.name.clone()).collect();
     Ok(Results { facts, system: names.join(" | "), compared: Some(compared), ..Results::default() })
 }
 
 /// Returns the systems to compare, Millpond first, each with the targets against it.
-async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> Result<Vec<(Arc<dyn System>, Bounds)>> {
+async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> Result<Vec<(Arc<dyn System>, Targets)>> {
     let cache = match &args.cache {
         // Java uses the class path verbatim, so make it absolute.
         Some(dir) => std::path::absolute(dir).context("finding the cache")?,
@@ -131,22 +131,22 @@ async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> 
         memory: args.server_memory.clone(),
         drivers: drivers.clone(),
     };
-    let mut all: Vec<(Arc<dyn System>, Bounds)> = vec![(Arc::new(ours), Bounds::default())];
+    let mut all: Vec<(Arc<dyn System>, Targets)> = vec![(Arc::new(ours), Targets::default())];
     match args.rival {
-        Rival::Kafka => {
+        OtherSystem::Kafka => {
             let kafka = |syncs| Kafka { jars: jars.clone(), syncs, drivers: drivers.clone() };
-            all.push((Arc::new(kafka(kafka::Syncs::EachAck)), AGAINST_SYNCED));
-            all.push((Arc::new(kafka(kafka::Syncs::Never)), AGAINST_DEFAULTS));
+            all.push((Arc::new(kafka(kafka::SyncPolicy::EachAck)), AGAINST_SYNCED));
+            all.push((Arc::new(kafka(kafka::SyncPolicy::Never)), AGAINST_DEFAULTS));
         }
-        Rival::Nats => {
+        OtherSystem::Nats => {
             let program = tools::nats_server(&args.nats_version, &cache).await?;
             let jars = Jars::of(&tools::NATS, &args.nats_client_version, &cache).await?;
             let driver = Driver { name: Client::Java.name(), program: Program::Java(jars, driver::NATS) };
             let version = args.nats_version.clone();
             let nats = |syncs| NatsServer { program: program.clone(), version: version.clone(), syncs, drivers: vec![driver.clone()] };
             // There are no targets against NATS.
-            all.push((Arc::new(nats(nats::Syncs::Always)), Bounds::default()));
-            all.push((Arc::new(nats(nats::Syncs::Rarely)), Bounds::default()));
+            all.push((Arc::new(nats(nats::SyncPolicy::Always)), Targets::default()));
+            all.push((Arc::new(nats(nats::SyncPolicy::Rarely)), Targets::default()));
         }
     }
     Ok(all)
@@ -155,8 +155,8 @@ async fn systems(args: &CompareArgs, server_cpus: &[usize], cpus_max: usize) -> 
 /// Returns the requested clients, or by default all that both systems support.
 fn clients(args: &CompareArgs) -> Result<Vec<Client>> {
     let all: &[Client] = match args.rival {
-        Rival::Kafka => &[Client::Java, Client::Librdkafka],
-        Rival::Nats => &[Client::Java],
+        OtherSystem::Kafka => &[Client::Java, Client::Librdkafka],
+        OtherSystem::Nats => &[Client::Java],
     };
     if let Some(client) = args.clients.iter().find(|client| !all.contains(client)) {
         bail!("client {} is not supported for this system", client.name());
@@ -174,7 +174,7 @@ fn values(args: &CompareArgs, dir: &Path) -> Result<PathBuf> {
 }
 
 /// State shared by all runs.
-struct Stage<'a> {
+struct Runner<'a> {
     args: &'a CompareArgs,
     server_cpus: Vec<usize>,
     client_cpus: Vec<usize>,
@@ -183,44 +183,44 @@ struct Stage<'a> {
     progress: &'a ProgressBar,
 }
 
-impl Stage<'_> {
+impl Runner<'_> {
     /// Benchmarks one system on an empty directory and appends the client reports to `reports`.
-    async fn turn(&self, system: &Arc<dyn System>, what: &str, said: &mut Vec<(String, Said)>) -> Result<Vec<Value>> {
-        let says = |doing: &str| self.progress.set_message(format!("{what}: {doing}"));
+    async fn run_system(&self, system: &Arc<dyn System>, what: &str, reports: &mut Vec<(String, DriverReport)>) -> Result<Vec<Value>> {
+        let set_status = |doing: &str| self.progress.set_message(format!("{what}: {doing}"));
         let dir = std::path::absolute(self.dir.join("turn")).context("finding the directory")?;
-        let home = Home::new(&dir, system.ports())?;
-        says("starting");
-        Running::prepare(system, &home).await?;
-        let mut running = Running::start(system, &home, &self.server_cpus)?;
-        let start = running.answers().await?;
+        let instance = Instance::new(&dir, system.ports())?;
+        set_status("starting");
+        Running::prepare(system, &instance).await?;
+        let mut running = Running::start(system, &instance, &self.server_cpus)?;
+        let start = running.wait_ready().await?;
         let topic = Topic { name: TOPIC.into(), partitions: self.args.partitions };
         running.create(&topic).await?;
         let mut values = Vec::new();
         for driver in system.drivers() {
-            says(&format!("{} at full speed", driver.name));
+            set_status(&format!("{} at full speed", driver.name));
             let measured = driver.run(&self.load(&topic, false), &running, &dir).await?;
-            values.extend(figures::flood(driver.name, self.args.record_size as usize, &measured));
-            said.push((format!("{} at full load", driver.name), measured.said));
+            values.extend(figures::full_speed(driver.name, self.args.record_size as usize, &measured));
+            reports.push((format!("{} at full load", driver.name), measured.report));
         }
         for driver in system.drivers() {
-            says("waiting for the disk");
-            self.settle().await?;
-            says(&format!("{} at a fixed rate", driver.name));
+            set_status("waiting for the disk");
+            self.sync_and_cool_down().await?;
+            set_status(&format!("{} at a fixed rate", driver.name));
             let measured = driver.run(&self.load(&topic, true), &running, &dir).await?;
-            values.extend(figures::pace(driver.name, &measured));
-            said.push((format!("{} at the rate", driver.name), measured.said));
+            values.extend(figures::fixed_rate(driver.name, &measured));
+            reports.push((format!("{} at the rate", driver.name), measured.report));
         }
-        values.push(Value::new("memory, the most", Unit::Bytes, running.look()?.rss_peak_bytes as f64, Kind::Memory));
+        values.push(Value::new("memory, the most", Unit::Bytes, running.usage()?.rss_peak_bytes as f64, Kind::Memory));
         values.push(Value::new("start, until it answers", Unit::S, start.as_secs_f64(), Kind::Start));
-        says("killing");
+        set_status("killing");
         running.kill()?;
-        let mut running = Running::start(system, &home, &self.server_cpus)?;
-        let recovery = running.acknowledges(&topic).await?;
+        let mut running = Running::start(system, &instance, &self.server_cpus)?;
+        let recovery = running.wait_first_ack(&topic).await?;
         values.push(Value::new("start after a kill, until the first ack", Unit::S, recovery.as_secs_f64(), Kind::None));
-        says("stopping");
+        set_status("stopping");
         running.stop().await?;
         fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
-        self.settle().await?;
+        self.sync_and_cool_down().await?;
         Ok(values)
     }
 
@@ -238,15 +238,15 @@ impl Stage<'_> {
     }
 
     /// Syncs the file system and pauses, so that writeback from one load does not slow the next.
-    async fn settle(&self) -> Result<()> {
+    async fn sync_and_cool_down(&self) -> Result<()> {
         let dir = File::open(&self.dir).with_context(|| format!("opening {}", self.dir.display()))?;
         spawn_blocking(move || sys::sync_file_system(&dir)).await.context("joining the sync thread")?.context("syncing the file system")?;
-        sleep(REST).await;
+        sleep(COOLDOWN).await;
         Ok(())
     }
 
     /// Returns the settings common to all systems.
-    fn on(&self, said: &[(String, Said)]) -> Vec<(String, String)> {
+    fn settings(&self, reports: &[(String, DriverReport)]) -> Vec<(String, String)> {
         let args = self.args;
         let cpus = |named: &Option<String>| named.clone().unwrap_or_else(|| "all".into());
         let mut on = vec![
@@ -256,9 +256,9 @@ impl Stage<'_> {
             ("the rate".to_owned(), format!("{} records/s, open loop", args.rate)),
             ("CPUs".to_owned(), format!("servers {}, clients {}", cpus(&args.server_cpus), cpus(&args.client_cpus))),
         ];
-        for (name, said) in said {
-            let settings: Vec<String> = said.on.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            let one = (name.clone(), format!("{}, {}", said.client, settings.join(" ")));
+        for (name, reports) in reports {
+            let settings: Vec<String> = reports.on.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let one = (name.clone(), format!("{}, {}", reports.client, settings.join(" ")));
             if !on.contains(&one) {
                 on.push(one);
             }

@@ -10,7 +10,7 @@
 
 use super::{
     driver::Driver,
-    system::{Home, System, Topic},
+    system::{Instance, System, Topic},
     wire::connect,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -27,13 +27,13 @@ use tokio::process::Command;
 /// Reply subject of the probes.
 const INBOX: &str = "_INBOX.probe";
 /// Maximum response size.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of protocol lines read while waiting for the response.
 const LINES_MAX: usize = 100;
 
 /// JetStream's fsync policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Syncs {
+pub(super) enum SyncPolicy {
     /// Every two minutes: NATS's default.
     Rarely,
     /// Before each ack.
@@ -44,29 +44,29 @@ pub(super) enum Syncs {
 pub(super) struct NatsServer {
     pub(super) program: PathBuf,
     pub(super) version: String,
-    pub(super) syncs: Syncs,
+    pub(super) syncs: SyncPolicy,
     pub(super) drivers: Vec<Driver>,
 }
 
 impl NatsServer {
-    fn settings(&self, home: &Home) -> String {
-        let sync = if self.syncs == Syncs::Always { "  sync_interval: always\n" } else { "" };
-        format!("listen: {}\njetstream {{\n  store_dir: {:?}\n{sync}}}\n", home.at(), home.data().display().to_string())
+    fn settings(&self, instance: &Instance) -> String {
+        let sync = if self.syncs == SyncPolicy::Always { "  sync_interval: always\n" } else { "" };
+        format!("listen: {}\njetstream {{\n  store_dir: {:?}\n{sync}}}\n", instance.address(), instance.data().display().to_string())
     }
 }
 
 impl System for NatsServer {
     fn name(&self) -> String {
         match self.syncs {
-            Syncs::Rarely => "nats, defaults".into(),
-            Syncs::Always => "nats, synced".into(),
+            SyncPolicy::Rarely => "nats, defaults".into(),
+            SyncPolicy::Always => "nats, synced".into(),
         }
     }
 
     fn describe(&self) -> Vec<(String, String)> {
         let syncs = match self.syncs {
-            Syncs::Rarely => "every two minutes (its default)",
-            Syncs::Always => "before each ack (sync_interval: always)",
+            SyncPolicy::Rarely => "every two minutes (its default)",
+            SyncPolicy::Always => "before each ack (sync_interval: always)",
         };
         let stream = "one stream in files, of one replica, with a subject for each partition";
         vec![("version".into(), self.version.clone()), ("syncs".into(), syncs.into()), ("topic".into(), stream.into())]
@@ -76,23 +76,23 @@ impl System for NatsServer {
         1
     }
 
-    fn prepare(&self, home: &Home) -> Result<Option<Command>> {
-        let path = home.file("nats.conf");
-        fs::write(&path, self.settings(home)).with_context(|| format!("writing {}", path.display()))?;
+    fn prepare(&self, instance: &Instance) -> Result<Option<Command>> {
+        let path = instance.file("nats.conf");
+        fs::write(&path, self.settings(instance)).with_context(|| format!("writing {}", path.display()))?;
         Ok(None)
     }
 
-    fn command(&self, home: &Home) -> Result<Command> {
+    fn command(&self, instance: &Instance) -> Result<Command> {
         let mut command = Command::new(&self.program);
-        command.arg("--config").arg(home.file("nats.conf"));
+        command.arg("--config").arg(instance.file("nats.conf"));
         Ok(command)
     }
 
-    fn answers(&self, at: SocketAddr, patience: Duration) -> Result<()> {
-        ask(at, patience, "$JS.API.INFO", b"").map(drop)
+    fn ping(&self, at: SocketAddr, timeout: Duration) -> Result<()> {
+        send_request(at, timeout, "$JS.API.INFO", b"").map(drop)
     }
 
-    fn create(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
+    fn create(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
         let stream = json!({
             "name": topic.name,
             "subjects": [format!("{}.*", topic.name)],
@@ -100,15 +100,15 @@ impl System for NatsServer {
             "retention": "limits",
             "num_replicas": 1,
         });
-        ask(at, patience, &format!("$JS.API.STREAM.CREATE.{}", topic.name), stream.to_string().as_bytes()).map(drop)
+        send_request(at, timeout, &format!("$JS.API.STREAM.CREATE.{}", topic.name), stream.to_string().as_bytes()).map(drop)
     }
 
-    fn is_ready(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
-        ask(at, patience, &format!("$JS.API.STREAM.INFO.{}", topic.name), b"").map(drop)
+    fn is_ready(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
+        send_request(at, timeout, &format!("$JS.API.STREAM.INFO.{}", topic.name), b"").map(drop)
     }
 
-    fn acknowledge(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
-        let ack = ask(at, patience, &format!("{}.0", topic.name), b"is anybody there?")?;
+    fn produce_one(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
+        let ack = send_request(at, timeout, &format!("{}.0", topic.name), b"is anybody there?")?;
         ensure!(ack["seq"].as_u64().is_some(), "unexpected publish response: {ack}");
         Ok(())
     }
@@ -119,8 +119,8 @@ impl System for NatsServer {
 }
 
 /// Sends a request and returns the JSON response. Fails if the response is an error.
-fn ask(at: SocketAddr, patience: Duration, subject: &str, payload: &[u8]) -> Result<Value> {
-    let stream = connect(at, patience)?;
+fn send_request(at: SocketAddr, timeout: Duration, subject: &str, payload: &[u8]) -> Result<Value> {
+    let stream = connect(at, timeout)?;
     let mut request = format!(
         "CONNECT {{\"verbose\":false,\"headers\":true,\"no_responders\":true}}\r\nSUB {INBOX} 1\r\nPUB {subject} {INBOX} {}\r\n",
         payload.len()
@@ -129,22 +129,22 @@ fn ask(at: SocketAddr, patience: Duration, subject: &str, payload: &[u8]) -> Res
     request.extend_from_slice(payload);
     request.extend_from_slice(b"\r\n");
     (&stream).write_all(&request).context("sending a request")?;
-    answer(&mut BufReader::new(&stream))
+    read_response(&mut BufReader::new(&stream))
 }
 
 /// Reads server output up to the response and parses it.
-fn answer(said: &mut impl BufRead) -> Result<Value> {
+fn read_response(reader: &mut impl BufRead) -> Result<Value> {
     for _ in 0..LINES_MAX {
         let mut line = String::new();
-        let read = said.by_ref().take(ANSWER_BYTES_MAX as u64).read_line(&mut line).context("waiting for a response")?;
+        let read = reader.by_ref().take(RESPONSE_BYTES_MAX as u64).read_line(&mut line).context("waiting for a response")?;
         ensure!(read > 0, "connection closed before a response arrived");
         let line = line.trim_end();
         match line.split(' ').next().unwrap_or_default() {
             "MSG" => {
                 let len: usize = line.rsplit(' ').next().unwrap_or_default().parse().with_context(|| format!("reading `{line}`"))?;
-                ensure!(len <= ANSWER_BYTES_MAX, "response too large: {len} bytes");
+                ensure!(len <= RESPONSE_BYTES_MAX, "response too large: {len} bytes");
                 let mut payload = vec![0; len];
-                said.read_exact(&mut payload).context("reading a response")?;
+                reader.read_exact(&mut payload).context("reading a response")?;
                 let value: Value = serde_json::from_slice(&payload).context("response is not valid JSON")?;
                 ensure!(value.get("error").is_none(), "error response: {}", value["error"]);
                 return Ok(value);

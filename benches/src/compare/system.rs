@@ -29,9 +29,9 @@ use tokio::{process::Command, task::spawn_blocking, time::sleep};
 pub(super) use wire::Topic;
 
 /// Timeout of one probe.
-const PROBE_PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay after a failed probe, which limits the resolution of times measured by probing.
-const PROBE_EVERY: Duration = Duration::from_millis(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 /// Timeout of the one-time setup before the first start.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code of a JVM after a graceful shutdown: 128 + SIGTERM.
@@ -52,44 +52,44 @@ pub(super) trait System: Send + Sync {
     ///
     /// # Errors
     /// If the directory cannot be written.
-    fn prepare(&self, home: &Home) -> Result<Option<Command>>;
+    fn prepare(&self, instance: &Instance) -> Result<Option<Command>>;
 
     /// Returns the command that runs the server in the foreground.
     ///
     /// # Errors
     /// If the command cannot be built.
-    fn command(&self, home: &Home) -> Result<Command>;
+    fn command(&self, instance: &Instance) -> Result<Command>;
 
     /// Checks that the server responds. Blocks.
     ///
     /// # Errors
     /// If the server does not respond.
-    fn answers(&self, at: SocketAddr, patience: Duration) -> Result<()> {
-        wire::answers(at, patience)
+    fn ping(&self, at: SocketAddr, timeout: Duration) -> Result<()> {
+        wire::ping(at, timeout)
     }
 
     /// Creates a topic unless it exists. Blocks.
     ///
     /// # Errors
     /// If the topic cannot be created.
-    fn create(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
-        wire::create(at, topic, patience)
+    fn create(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
+        wire::create(at, topic, timeout)
     }
 
     /// Checks that a topic is writable. Blocks.
     ///
     /// # Errors
     /// If the topic is not writable yet.
-    fn is_ready(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
-        wire::is_led(at, topic, patience)
+    fn is_ready(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
+        wire::check_leaders(at, topic, timeout)
     }
 
     /// Writes one record and waits for its ack. Blocks.
     ///
     /// # Errors
     /// If the record is not acknowledged.
-    fn acknowledge(&self, at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
-        wire::acknowledge(at, topic, patience)
+    fn produce_one(&self, at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
+        wire::produce_one(at, topic, timeout)
     }
 
     /// Returns the load generators for this system. Results are matched across systems by their names.
@@ -98,26 +98,26 @@ pub(super) trait System: Send + Sync {
 
 /// The working directory and ports of one server instance.
 #[derive(Clone, Debug)]
-pub(super) struct Home {
+pub(super) struct Instance {
     dir: PathBuf,
-    at: SocketAddr,
+    address: SocketAddr,
 }
 
-impl Home {
+impl Instance {
     /// Creates the directory and picks ports that are currently free.
     pub(super) fn new(dir: &Path, ports: u16) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
-        Ok(Self { dir: dir.to_owned(), at: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)) })
+        Ok(Self { dir: dir.to_owned(), address: SocketAddr::from(([127, 0, 0, 1], free_ports(ports)?)) })
     }
 
     /// Returns the address for clients.
-    pub(super) fn at(&self) -> SocketAddr {
-        self.at
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
     }
 
     /// Returns the client port plus `after`.
     pub(super) fn port(&self, after: u16) -> u16 {
-        self.at.port() + after
+        self.address.port() + after
     }
 
     /// Returns the data directory.
@@ -139,81 +139,81 @@ impl Home {
 /// A running server, killed on drop.
 pub(super) struct Running {
     system: Arc<dyn System>,
-    home: Home,
+    instance: Instance,
     process: Process,
     began: Instant,
 }
 
 impl Running {
     /// Runs the system's one-time setup for a new instance.
-    pub(super) async fn prepare(system: &Arc<dyn System>, home: &Home) -> Result<()> {
-        let Some(mut command) = system.prepare(home)? else { return Ok(()) };
-        say_to(&mut command, &home.log())?;
+    pub(super) async fn prepare(system: &Arc<dyn System>, instance: &Instance) -> Result<()> {
+        let Some(mut command) = system.prepare(instance)? else { return Ok(()) };
+        redirect_output(&mut command, &instance.log())?;
         let mut process = Process::spawn(command, &[]).with_context(|| format!("preparing {}", system.name()))?;
         let status = process.wait(PREPARE_TIMEOUT).await.with_context(|| format!("preparing {}", system.name()))?;
-        ensure!(status.success(), "preparing {} ended with {status}; the end of its log:\n{}", system.name(), tail(&home.log()));
+        ensure!(status.success(), "preparing {} ended with {status}; the end of its log:\n{}", system.name(), tail(&instance.log()));
         Ok(())
     }
 
     /// Starts the server, restricted to `cpus` unless that is empty.
-    pub(super) fn start(system: &Arc<dyn System>, home: &Home, cpus: &[usize]) -> Result<Self> {
-        let mut command = system.command(home)?;
-        say_to(&mut command, &home.log())?;
+    pub(super) fn start(system: &Arc<dyn System>, instance: &Instance, cpus: &[usize]) -> Result<Self> {
+        let mut command = system.command(instance)?;
+        redirect_output(&mut command, &instance.log())?;
         let began = Instant::now();
         let process = Process::spawn(command, cpus).with_context(|| format!("starting {}", system.name()))?;
-        Ok(Self { system: Arc::clone(system), home: home.clone(), process, began })
+        Ok(Self { system: Arc::clone(system), instance: instance.clone(), process, began })
     }
 
     /// Waits until the server responds and returns the time since its start.
-    pub(super) async fn answers(&mut self) -> Result<Duration> {
-        self.until("respond", |system, at| system.answers(at, PROBE_PATIENCE)).await
+    pub(super) async fn wait_ready(&mut self) -> Result<Duration> {
+        self.retry_probe("respond", |system, at| system.ping(at, PROBE_TIMEOUT)).await
     }
 
     /// Waits until a record is acknowledged and returns the time since the server's start.
-    pub(super) async fn acknowledges(&mut self, topic: &Topic) -> Result<Duration> {
+    pub(super) async fn wait_first_ack(&mut self, topic: &Topic) -> Result<Duration> {
         let topic = topic.clone();
-        self.until("acknowledge a record", move |system, at| system.acknowledge(at, &topic, PROBE_PATIENCE)).await
+        self.retry_probe("acknowledge a record", move |system, at| system.produce_one(at, &topic, PROBE_TIMEOUT)).await
     }
 
     /// Creates a topic and waits until it is writable.
     pub(super) async fn create(&mut self, topic: &Topic) -> Result<()> {
         let (made, led) = (topic.clone(), topic.clone());
-        self.until("create the topic", move |system, at| system.create(at, &made, START_TIMEOUT)).await?;
-        self.until("make the topic writable", move |system, at| system.is_ready(at, &led, PROBE_PATIENCE)).await.map(drop)
+        self.retry_probe("create the topic", move |system, at| system.create(at, &made, START_TIMEOUT)).await?;
+        self.retry_probe("make the topic writable", move |system, at| system.is_ready(at, &led, PROBE_TIMEOUT)).await.map(drop)
     }
 
     /// Retries `probe` until it succeeds, for at most [`START_TIMEOUT`].
-    async fn until(
+    async fn retry_probe(
         &mut self,
         what: &str,
-        is_so: impl Fn(&dyn System, SocketAddr) -> Result<()> + Send + Sync + 'static,
+        probe: impl Fn(&dyn System, SocketAddr) -> Result<()> + Send + Sync + 'static,
     ) -> Result<Duration> {
-        let (asked, is_so) = (Instant::now(), Arc::new(is_so));
+        let (first_attempt, probe) = (Instant::now(), Arc::new(probe));
         loop {
-            let (system, is_so, at) = (Arc::clone(&self.system), Arc::clone(&is_so), self.home.at());
-            let so = spawn_blocking(move || is_so(&*system, at)).await.context("joining the probe thread")?;
+            let (system, probe, at) = (Arc::clone(&self.system), Arc::clone(&probe), self.instance.address());
+            let result = spawn_blocking(move || probe(&*system, at)).await.context("joining the probe thread")?;
             let took = self.began.elapsed();
-            let Err(why) = so else { return Ok(took) };
-            if let Some(status) = self.process.ended().context("checking the server process")? {
-                bail!("{} ended with {status}; the end of its log:\n{}", self.system.name(), tail(&self.home.log()));
+            let Err(why) = result else { return Ok(took) };
+            if let Some(status) = self.process.exit_status().context("checking the server process")? {
+                bail!("{} ended with {status}; the end of its log:\n{}", self.system.name(), tail(&self.instance.log()));
             }
-            if asked.elapsed() > START_TIMEOUT {
-                let log = tail(&self.home.log());
+            if first_attempt.elapsed() > START_TIMEOUT {
+                let log = tail(&self.instance.log());
                 return Err(why.context(format!("timed out waiting for {} to {what}; the end of its log:\n{log}", self.system.name())));
             }
-            sleep(PROBE_EVERY).await;
+            sleep(PROBE_INTERVAL).await;
         }
     }
 
     /// Returns the address for clients.
-    pub(super) fn at(&self) -> SocketAddr {
-        self.home.at()
+    pub(super) fn address(&self) -> SocketAddr {
+        self.instance.address()
     }
 
     /// Samples the resource usage of the server process.
-    pub(super) fn look(&self) -> Result<Usage> {
+    pub(super) fn usage(&self) -> Result<Usage> {
         let pid = self.process.pid().with_context(|| format!("{} has ended", self.system.name()))?;
-        Usage::look(pid).with_context(|| format!("reading the resource usage of {}", self.system.name()))
+        Usage::sample(pid).with_context(|| format!("reading the resource usage of {}", self.system.name()))
     }
 
     /// Kills the server with SIGKILL.
@@ -228,14 +228,14 @@ impl Running {
         ensure!(
             status.success() || status.code() == Some(STOPPED_BY_SIGNAL),
             "{name} exited with {status} during shutdown; the end of its log:\n{}",
-            tail(&self.home.log())
+            tail(&self.instance.log())
         );
         Ok(())
     }
 }
 
 /// Appends the command's stdout and stderr to `log`.
-fn say_to(command: &mut Command, log: &Path) -> Result<()> {
+fn redirect_output(command: &mut Command, log: &Path) -> Result<()> {
     let open = || File::options().create(true).append(true).open(log).with_context(|| format!("opening {}", log.display()));
     command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
     Ok(())

@@ -56,15 +56,15 @@ impl Jars {
     /// Returns the jars of `version`, downloading them if they are not cached.
     pub(super) async fn of(what: &Artifacts, version: &str, cache: &Path) -> Result<Self> {
         let Artifacts(name, pom) = what;
-        check(version)?;
+        check_version(version)?;
         let install = "install a JDK, 17 or newer (Debian: default-jdk-headless)";
-        let java = version_of(&says("javac", &["-version"], install).await?).context(install)?;
+        let java = version_of(&tool_output("javac", &["-version"], install).await?).context(install)?;
         ensure!(java.1 >= JAVA_MIN, "Java {JAVA_MIN} or newer is needed, and this is {}: {install}", java.0);
-        says("java", &["-version"], install).await?;
+        tool_output("java", &["-version"], install).await?;
         let dir = cache.join(format!("{name}-{version}"));
         if !dir.exists() {
-            says("mvn", &["-version"], "install Maven (Debian: maven)").await?;
-            fetched(&dir, async |part: &Path| {
+            tool_output("mvn", &["-version"], "install Maven (Debian: maven)").await?;
+            fill_atomically(&dir, async |part: &Path| {
                 let path = part.join("pom.xml");
                 fs::write(&path, pom).with_context(|| format!("writing {}", path.display()))?;
                 let mut maven = Command::new("mvn");
@@ -85,20 +85,20 @@ impl Jars {
 }
 
 /// Validates a version string, so that it cannot be mistaken for a path or an option.
-fn check(version: &str) -> Result<()> {
-    let is_one =
+fn check_version(version: &str) -> Result<()> {
+    let is_valid =
         version.starts_with(|c: char| c.is_ascii_digit()) && version.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
-    ensure!(is_one, "invalid version `{version}`");
+    ensure!(is_valid, "invalid version `{version}`");
     Ok(())
 }
 
 /// Returns the path of the NATS server, downloading and building it if it is not cached.
 pub(super) async fn nats_server(version: &str, cache: &Path) -> Result<PathBuf> {
-    check(version)?;
+    check_version(version)?;
     let dir = cache.join(format!("nats-server-{version}"));
     if !dir.exists() {
-        says("go", &["version"], "install Go (https://go.dev, or Debian: golang)").await?;
-        fetched(&dir, async |part: &Path| {
+        tool_output("go", &["version"], "install Go (https://go.dev, or Debian: golang)").await?;
+        fill_atomically(&dir, async |part: &Path| {
             let mut go = Command::new("go");
             go.env("GOBIN", part).args(["install", &format!("{NATS_SERVER}@v{version}")]);
             run(go).await.with_context(|| format!("building nats-server {version} with Go"))
@@ -115,7 +115,7 @@ pub(super) async fn python(cache: &Path) -> Result<PathBuf> {
     let complete = dir.join("complete");
     if !complete.exists() {
         let install = "install Python 3 with venv (Debian: python3-venv), or leave librdkafka out: --clients java";
-        says("python3", &["--version"], install).await?;
+        tool_output("python3", &["--version"], install).await?;
         let done = async {
             let mut venv = Command::new("python3");
             venv.args(["-m", "venv", "--clear"]).arg(&dir);
@@ -124,28 +124,28 @@ pub(super) async fn python(cache: &Path) -> Result<PathBuf> {
             pip.args(["-m", "pip", "install", "-q", "--disable-pip-version-check", PYTHON_CLIENT]);
             run(pip).await.with_context(|| format!("fetching {PYTHON_CLIENT} with pip"))
         };
-        let unmade = Unmade::new(&dir)?;
+        let guard = PartialDir::new(&dir)?;
         done.await?;
         fs::write(&complete, "").with_context(|| format!("writing {}", complete.display()))?;
-        unmade.done();
+        guard.done();
     }
     Ok(dir.join("bin/python"))
 }
 
 /// Fills a temporary sibling of `dir` and renames it to `dir` on success.
-async fn fetched(dir: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
+async fn fill_atomically(dir: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
     let part = dir.with_extension(format!("part-{}", std::process::id()));
-    let unmade = Unmade::new(&part)?;
+    let guard = PartialDir::new(&part)?;
     fill(&part).await?;
     fs::rename(&part, dir).with_context(|| format!("renaming to {}", dir.display()))?;
-    unmade.done();
+    guard.done();
     Ok(())
 }
 
 /// A guard that removes an incomplete directory on drop, unless `done` was called.
-struct Unmade<'a>(Option<&'a Path>);
+struct PartialDir<'a>(Option<&'a Path>);
 
-impl<'a> Unmade<'a> {
+impl<'a> PartialDir<'a> {
     fn new(dir: &'a Path) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         Ok(Self(Some(dir)))
@@ -156,7 +156,7 @@ impl<'a> Unmade<'a> {
     }
 }
 
-impl Drop for Unmade<'_> {
+impl Drop for PartialDir<'_> {
     fn drop(&mut self) {
         if let Some(dir) = self.0
             && let Err(error) = fs::remove_dir_all(dir)
@@ -171,37 +171,37 @@ pub(super) async fn run(mut command: Command) -> Result<()> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit());
     let name = command.as_std().get_program().to_string_lossy().into_owned();
     let mut process = Process::spawn(command, &[]).with_context(|| format!("starting {name}"))?;
-    let said = said(&mut process, FETCH_TIMEOUT).await.with_context(|| format!("waiting for {name}"))?;
+    let output = read_stdout(&mut process, FETCH_TIMEOUT).await.with_context(|| format!("waiting for {name}"))?;
     let status = process.wait(VERSION_TIMEOUT).await?;
-    ensure!(status.success(), "{name} ended with {status}: {}", said.trim());
+    ensure!(status.success(), "{name} ended with {status}: {}", output.trim());
     Ok(())
 }
 
 /// Returns a tool's combined stdout and stderr, or an error with `advice` if the tool is missing.
-async fn says(program: &str, args: &[&str], advice: &str) -> Result<String> {
+async fn tool_output(program: &str, args: &[&str], advice: &str) -> Result<String> {
     // Merge the streams in a shell: some tools print their version to stderr.
     let mut command = Command::new("sh");
     command.args(["-c", "exec \"$@\" 2>&1", "sh", program]).args(args.iter().map(OsStr::new));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut process = Process::spawn(command, &[]).context("starting sh")?;
-    let said = said(&mut process, VERSION_TIMEOUT).await.with_context(|| format!("querying the version of {program}"))?;
+    let output = read_stdout(&mut process, VERSION_TIMEOUT).await.with_context(|| format!("querying the version of {program}"))?;
     let status = process.wait(VERSION_TIMEOUT).await?;
     if !status.success() {
-        bail!("`{program}` is missing or does not work ({}): {advice}", said.trim());
+        bail!("`{program}` is missing or does not work ({}): {advice}", output.trim());
     }
-    Ok(said)
+    Ok(output)
 }
 
-async fn said(process: &mut Process, at_most: Duration) -> Result<String> {
+async fn read_stdout(process: &mut Process, at_most: Duration) -> Result<String> {
     let mut out = process.stdout().context("stdout is not a pipe")?;
-    let mut said = Vec::new();
-    timeout(at_most, out.read_to_end(&mut said)).await.with_context(|| format!("timed out after {at_most:?}"))??;
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    let mut output = Vec::new();
+    timeout(at_most, out.read_to_end(&mut output)).await.with_context(|| format!("timed out after {at_most:?}"))??;
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
 /// Parses the output of `javac -version` into the full and the major version.
-fn version_of(said: &str) -> Result<(String, u32)> {
-    let version = said.lines().find_map(|line| line.strip_prefix("javac ")).with_context(|| format!("unexpected javac output: {}", said.trim()))?;
+fn version_of(output: &str) -> Result<(String, u32)> {
+    let version = output.lines().find_map(|line| line.strip_prefix("javac ")).with_context(|| format!("unexpected javac output: {}", output.trim()))?;
     let digits = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
     Ok((version.trim().to_owned(), digits.parse().with_context(|| format!("invalid Java version `{version}`"))?))
 }

@@ -20,7 +20,7 @@ const CLIENT: &str = "millpond-bench";
 /// Capacity for a batch of one small record.
 const PROBE_BYTES: usize = 256;
 /// Maximum response size. Topic metadata takes tens of bytes per partition.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// APIs and their versions.
 const PRODUCE: (i16, i16) = (0, 7);
 const METADATA: (i16, i16) = (3, 1);
@@ -34,11 +34,11 @@ pub(super) struct Topic {
 }
 
 /// Opens a connection with `timeout` for connecting, reading and writing.
-pub(super) fn connect(at: SocketAddr, patience: Duration) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&at, patience).with_context(|| format!("connecting to {at}"))?;
+pub(super) fn connect(at: SocketAddr, timeout: Duration) -> Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&at, timeout).with_context(|| format!("connecting to {at}"))?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     Ok(stream)
 }
 
@@ -46,11 +46,11 @@ pub(super) fn connect(at: SocketAddr, patience: Duration) -> Result<TcpStream> {
 ///
 /// # Errors
 /// If the request fails or times out, or no broker is listed.
-pub(super) fn answers(at: SocketAddr, patience: Duration) -> Result<()> {
+pub(super) fn ping(at: SocketAddr, timeout: Duration) -> Result<()> {
     let mut body = Body::default();
     body.count(0);
-    let answer = ask(at, patience, METADATA, &body.0)?;
-    let brokers = Answer(&answer).brokers()?;
+    let response = send_request(at, timeout, METADATA, &body.0)?;
+    let brokers = Response(&response).brokers()?;
     ensure!(brokers > 0, "no broker is known yet");
     Ok(())
 }
@@ -59,17 +59,17 @@ pub(super) fn answers(at: SocketAddr, patience: Duration) -> Result<()> {
 ///
 /// # Errors
 /// If the request fails or is rejected.
-pub(super) fn create(at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
+pub(super) fn create(at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
     let mut body = Body::default();
     body.count(1).text(&topic.name).int(i32::try_from(topic.partitions)?).short(1);
     // No replica assignments, no configs, the timeout, and `validate_only` off.
-    body.count(0).count(0).int(i32::try_from(patience.as_millis())?).byte(0);
-    let answer = ask(at, patience, CREATE_TOPICS, &body.0)?;
-    let mut answer = Answer(&answer);
+    body.count(0).count(0).int(i32::try_from(timeout.as_millis())?).byte(0);
+    let response = send_request(at, timeout, CREATE_TOPICS, &body.0)?;
+    let mut response = Response(&response);
     // The throttle time, and how many topics.
-    let (_, topics) = (answer.int()?, answer.int()?);
+    let (_, topics) = (response.int()?, response.int()?);
     ensure!(topics == 1, "expected one topic in the response, got {topics}");
-    let (name, code) = (answer.text()?, answer.short()?);
+    let (name, code) = (response.text()?, response.short()?);
     ensure!(code == 0 || code == TOPIC_ALREADY_EXISTS, "creating topic {name} failed with error {code}");
     Ok(())
 }
@@ -81,11 +81,11 @@ const TOPIC_ALREADY_EXISTS: i16 = 36;
 ///
 /// # Errors
 /// If the request fails or a partition has no leader.
-pub(super) fn is_led(at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
+pub(super) fn check_leaders(at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
     let mut body = Body::default();
     body.count(1).text(&topic.name);
-    let answer = ask(at, patience, METADATA, &body.0)?;
-    let led = Answer(&answer).led()?;
+    let response = send_request(at, timeout, METADATA, &body.0)?;
+    let led = Response(&response).leader_count()?;
     ensure!(led == topic.partitions, "{led} of {} partitions have a leader", topic.partitions);
     Ok(())
 }
@@ -94,33 +94,33 @@ pub(super) fn is_led(at: SocketAddr, topic: &Topic, patience: Duration) -> Resul
 ///
 /// # Errors
 /// If it is not acknowledged.
-pub(super) fn acknowledge(at: SocketAddr, topic: &Topic, patience: Duration) -> Result<()> {
+pub(super) fn produce_one(at: SocketAddr, topic: &Topic, timeout: Duration) -> Result<()> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let mut batch = Builder::new(Compression::None, PROBE_BYTES);
     batch.append(now.as_millis() as i64, None, Some(b"is anybody there?"), NO_HEADERS);
     let batch = batch.build(None).context("building a batch")?;
     let mut body = Body::default();
     // No transactional id, acks=all, and the timeout.
-    body.short(-1).short(-1).int(i32::try_from(patience.as_millis())?);
+    body.short(-1).short(-1).int(i32::try_from(timeout.as_millis())?);
     body.count(1).text(&topic.name).count(1).int(0).int(i32::try_from(batch.len())?);
     body.0.extend_from_slice(&batch);
-    let answer = ask(at, patience, PRODUCE, &body.0)?;
-    let code = Answer(&answer).produced()?;
+    let response = send_request(at, timeout, PRODUCE, &body.0)?;
+    let code = Response(&response).produce_error_code()?;
     ensure!(code == 0, "produce failed with error {code}");
     Ok(())
 }
 
-fn ask(at: SocketAddr, patience: Duration, (key, version): (i16, i16), body: &[u8]) -> Result<Vec<u8>> {
-    let mut stream = connect(at, patience)?;
+fn send_request(at: SocketAddr, timeout: Duration, (key, version): (i16, i16), body: &[u8]) -> Result<Vec<u8>> {
+    let mut stream = connect(at, timeout)?;
     stream.write_all(&frame(key, version, body)).context("sending a request")?;
     let mut head = [0; 8];
     stream.read_exact(&mut head).context("waiting for a response")?;
     let (len, _number) = head.split_at(4);
     let len = u32::from_be_bytes(len.try_into().unwrap_or_default()) as usize;
-    ensure!((4..=ANSWER_BYTES_MAX).contains(&len), "invalid response length: {len} bytes");
-    let mut answer = vec![0; len - 4];
-    stream.read_exact(&mut answer).context("reading a response")?;
-    Ok(answer)
+    ensure!((4..=RESPONSE_BYTES_MAX).contains(&len), "invalid response length: {len} bytes");
+    let mut response = vec![0; len - 4];
+    stream.read_exact(&mut response).context("reading a response")?;
+    Ok(response)
 }
 
 fn frame(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
@@ -166,9 +166,9 @@ impl Body {
 }
 
 /// Decoder over the unread part of a response.
-struct Answer<'a>(&'a [u8]);
+struct Response<'a>(&'a [u8]);
 
-impl<'a> Answer<'a> {
+impl<'a> Response<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8]> {
         let Some((taken, rest)) = self.0.split_at_checked(len) else { bail!("response is truncated") };
         self.0 = rest;
@@ -210,7 +210,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Counts the partitions with a leader in a single-topic Metadata response.
-    fn led(&mut self) -> Result<usize> {
+    fn leader_count(&mut self) -> Result<usize> {
         self.brokers()?;
         // The controller, and how many topics.
         let (_, topics) = (self.int()?, self.int()?);
@@ -229,7 +229,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Returns the error code of a single-partition Produce response; 0 means success.
-    fn produced(&mut self) -> Result<i16> {
+    fn produce_error_code(&mut self) -> Result<i16> {
         let topics = self.int()?;
         self.text()?;
         let partitions = self.int()?;

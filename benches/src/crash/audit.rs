@@ -15,17 +15,17 @@ pub(crate) async fn audit(client: &Client, shared: &Shared) -> Result<()> {
     let listed = client.admin().list_topics(false).await.context("listing topics")?;
     let names: Vec<String> = listed.iter().map(|topic| topic.name.clone()).collect();
     shared.ledger().check_topics(&names);
-    let due = shared.ledger().topics();
-    for topic in listed.iter().filter(|topic| due.contains(&topic.name)) {
+    let expected = shared.ledger().topics();
+    for topic in listed.iter().filter(|topic| expected.contains(&topic.name)) {
         audit_topic(client, shared, &topic.name, topic.partitions.len() as u32).await.with_context(|| format!("reading {}", topic.name))?;
     }
     let groups = shared.ledger().groups();
     for group in groups {
-        let positions = client.admin().positions(&group).await.with_context(|| format!("fetching committed offsets of {group}"))?;
+        let offsets = client.admin().committed_offsets(&group).await.with_context(|| format!("fetching committed offsets of {group}"))?;
         let mut ledger = shared.ledger();
         let found: BTreeMap<String, u64> =
-            positions.into_iter().map(|((topic, partition), offset)| (ledger.label(&topic, partition), offset)).collect();
-        ledger.check_positions(&group, &found);
+            offsets.into_iter().map(|((topic, partition), offset)| (ledger.label(&topic, partition), offset)).collect();
+        ledger.check_committed_offsets(&group, &found);
     }
     Ok(())
 }
@@ -41,12 +41,12 @@ async fn audit_topic(client: &Client, shared: &Shared, topic: &str, partitions: 
         let record = record?;
         let (key, value) = (record.key().map(|key| &**key), record.value().map(|value| &**value));
         let read = Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value };
-        let id = shared.ledger().seen(&labels[record.partition as usize], &read);
+        let id = shared.ledger().record_read(&labels[record.partition as usize], &read);
         reads[record.partition as usize].extend(id.map(|id| (read.offset, id)));
     }
     let bounds = starts.iter().zip(&ends).map(|(start, end)| (start.offset, end.offset));
     for ((label, bounds), reads) in labels.iter().zip(bounds).zip(&reads) {
-        shared.ledger().check_lane(label, bounds, reads);
+        shared.ledger().check_partition(label, bounds, reads);
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Final report of the crash test.
 
-use super::ledger::Sums;
+use super::ledger::Totals;
 use crate::units::{show_count, show_ns};
 use anyhow::{Context, Result};
 use serde::Serialize;
@@ -20,7 +20,7 @@ pub(super) struct Summary {
     recovery_p50_s: f64,
     recovery_max_s: f64,
     #[serde(flatten)]
-    sums: Sums,
+    sums: Totals,
     pub(super) seconds: f64,
 }
 
@@ -30,7 +30,7 @@ impl Summary {
     }
 
     /// Adds the counts of one trial.
-    pub(super) fn add(&mut self, more: Sums) {
+    pub(super) fn add(&mut self, more: Totals) {
         self.sums.add(more);
     }
 

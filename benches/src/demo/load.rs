@@ -24,8 +24,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// The send time, ack time and ack of one record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Way {
-    pub(super) handed: Instant,
+pub(super) struct SendTrace {
+    pub(super) sent: Instant,
     pub(super) acked: Instant,
     pub(super) ack: Ack,
 }
@@ -33,7 +33,7 @@ pub(super) struct Way {
 /// Progress of the write phase.
 #[derive(Debug)]
 pub(super) struct Counts {
-    pub(super) handed: AtomicUsize,
+    pub(super) sent: AtomicUsize,
     pub(super) acked: AtomicUsize,
     /// Number of acks at which `reached` is notified.
     pub(super) middle: usize,
@@ -42,15 +42,15 @@ pub(super) struct Counts {
 
 impl Counts {
     pub(super) fn new(records: usize) -> Self {
-        Self { handed: AtomicUsize::new(0), acked: AtomicUsize::new(0), middle: records / 2, reached: Notify::new() }
+        Self { sent: AtomicUsize::new(0), acked: AtomicUsize::new(0), middle: records / 2, reached: Notify::new() }
     }
 
     pub(super) fn in_flight(&self) -> usize {
-        self.handed.load(Ordering::Relaxed).saturating_sub(self.acked.load(Ordering::Relaxed))
+        self.sent.load(Ordering::Relaxed).saturating_sub(self.acked.load(Ordering::Relaxed))
     }
 }
 
-type Handed = (usize, Instant, Delivery);
+type PendingAck = (usize, Instant, Delivery);
 
 /// Sends all flights and returns their traces in input order.
 pub(super) async fn load(
@@ -59,51 +59,51 @@ pub(super) async fn load(
     partitions: usize,
     counts: Arc<Counts>,
     bar: ProgressBar,
-) -> Result<Vec<Way>> {
+) -> Result<Vec<SendTrace>> {
     let building = client.producer().batch_bytes(BATCH_BYTES).buffer_bytes(BUFFER_BYTES).delivery_timeout(Duration::from_secs(300));
     let producer = building.build().await.context("creating a producer")?;
     let mut waiting = JoinSet::new();
-    let mut lanes = Vec::new();
+    let mut queues = Vec::new();
     for _ in 0..partitions {
         // Bounded by the producer's memory.
-        let (lane, acks) = mpsc::unbounded_channel();
-        lanes.push(lane);
+        let (queue, acks) = mpsc::unbounded_channel();
+        queues.push(queue);
         waiting.spawn(wait(acks, Arc::clone(&counts), bar.clone()));
     }
     for (n, flight) in flights.iter().enumerate() {
         let number = (n as u64).to_be_bytes();
         let record = ProducerRecord::to(TOPIC).key(&*flight.key).value(&*flight.line).timestamp_ms(flight.time_ms);
-        let handed = Instant::now();
+        let sent = Instant::now();
         let delivery = producer.send(record.header(NUMBER, &number)).await.with_context(|| format!("sending record {n}"))?;
-        counts.handed.fetch_add(1, Ordering::Relaxed);
-        let lane = lanes.get(delivery.partition() as usize).context("record was assigned to an unexpected partition")?;
-        if lane.send((n, handed, delivery)).is_err() {
+        counts.sent.fetch_add(1, Ordering::Relaxed);
+        let queue = queues.get(delivery.partition() as usize).context("record was assigned to an unexpected partition")?;
+        if queue.send((n, sent, delivery)).is_err() {
             // The ack task has failed; its error is returned below.
             break;
         }
     }
-    drop(lanes);
-    let mut ways = vec![None; flights.len()];
+    drop(queues);
+    let mut traces = vec![None; flights.len()];
     while let Some(done) = waiting.join_next().await {
-        for (n, way) in done.context("waiting for acks")?? {
-            ways[n] = Some(way);
+        for (n, trace) in done.context("waiting for acks")?? {
+            traces[n] = Some(trace);
         }
     }
     producer.close().await.context("closing the producer")?;
-    ways.into_iter().enumerate().map(|(n, way)| way.with_context(|| format!("record {n} has no ack"))).collect()
+    traces.into_iter().enumerate().map(|(n, trace)| trace.with_context(|| format!("record {n} has no ack"))).collect()
 }
 
 /// Waits for the acks of one partition, which come in order.
-async fn wait(mut handed: mpsc::UnboundedReceiver<Handed>, counts: Arc<Counts>, bar: ProgressBar) -> Result<Vec<(usize, Way)>> {
-    let mut ways = Vec::new();
-    while let Some((n, handed, delivery)) = handed.recv().await {
+async fn wait(mut sent: mpsc::UnboundedReceiver<PendingAck>, counts: Arc<Counts>, bar: ProgressBar) -> Result<Vec<(usize, SendTrace)>> {
+    let mut traces = Vec::new();
+    while let Some((n, sent, delivery)) = sent.recv().await {
         let delivered = delivery.await.with_context(|| format!("record {n} was not delivered"))?;
         let offset = delivered.offset.with_context(|| format!("record {n} was acknowledged without an offset"))?;
-        ways.push((n, Way { handed, acked: Instant::now(), ack: Ack { partition: delivered.partition, offset } }));
+        traces.push((n, SendTrace { sent, acked: Instant::now(), ack: Ack { partition: delivered.partition, offset } }));
         if counts.acked.fetch_add(1, Ordering::Relaxed) + 1 == counts.middle {
             counts.reached.notify_one();
         }
         bar.inc(1);
     }
-    Ok(ways)
+    Ok(traces)
 }

@@ -11,7 +11,7 @@
 mod check;
 mod load;
 mod replay;
-mod stage;
+mod servers;
 mod table;
 
 use crate::{
@@ -22,10 +22,10 @@ use crate::{
 use anyhow::{Context, Result, bail};
 use check::Sent;
 use indicatif::{ProgressBar, ProgressStyle};
-use load::{Counts, Way};
+use load::{Counts, SendTrace};
 use millpond_client::{Client, NewTopic, Position};
 use replay::Read;
-use stage::Stage;
+use servers::Deployment;
 use std::{
     io::{IsTerminal, Write},
     sync::Arc,
@@ -61,12 +61,12 @@ pub(crate) fn run(args: &DemoArgs, common: &Common) -> Result<()> {
 }
 
 /// Prints progress to stderr.
-struct Voice {
+struct Progress {
     quiet: bool,
 }
 
-impl Voice {
-    fn say(&self, what: impl std::fmt::Display) {
+impl Progress {
+    fn print(&self, what: impl std::fmt::Display) {
         if !self.quiet {
             eprintln!("{what}");
         }
@@ -87,7 +87,7 @@ struct Loaded {
     client: Client,
     /// Number of servers.
     servers: usize,
-    ways: Vec<Way>,
+    traces: Vec<SendTrace>,
     took: Duration,
     crash: Crash,
 }
@@ -105,67 +105,67 @@ struct Crash {
 }
 
 async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
-    let voice = Voice { quiet: common.quiet };
+    let progress = Progress { quiet: common.quiet };
     let source = Source::find(args.flights.as_deref());
     let flights = Arc::new(source.load(args.records.unwrap_or(usize::MAX))?);
-    voice.say(format_args!("Input: {} flights out of New York in 2013, one JSON record each, from {source}", flights.len()));
+    progress.print(format_args!("Input: {} flights out of New York in 2013, one JSON record each, from {source}", flights.len()));
     let scratch = Scratch::new(args.dir.as_deref(), "demo", args.keep)?;
-    let mut stage = Stage::start(args, scratch.path()).await?;
-    voice.say(format_args!("Started {stage}; data in {}", scratch.path().display()));
-    voice.say("Writing the records; a server is killed when half of them are acknowledged");
-    let loaded = load(&mut stage, &flights, args.partitions, &voice).await?;
-    stage.settle().await?;
-    voice.say("Reading everything back and comparing it with the input");
-    let report = read_back(source, &flights, &loaded, args.partitions as u32, &voice).await?;
-    stage.check().await?;
+    let mut deployment = Deployment::start(args, scratch.path()).await?;
+    progress.print(format_args!("Started {deployment}; data in {}", scratch.path().display()));
+    progress.print("Writing the records; a server is killed when half of them are acknowledged");
+    let loaded = load(&mut deployment, &flights, args.partitions, &progress).await?;
+    deployment.wait_healthy().await?;
+    progress.print("Reading everything back and comparing it with the input");
+    let report = read_back(source, &flights, &loaded, args.partitions as u32, &progress).await?;
+    deployment.check().await?;
     drop(loaded);
-    drop(stage);
+    drop(deployment);
     Ok(report)
 }
 
 /// Produces all flights and kills a server halfway through.
-async fn load(stage: &mut Stage, flights: &Arc<Vec<Flight>>, partitions: usize, voice: &Voice) -> Result<Loaded> {
-    let client = Client::builder().bootstrap(&stage.servers()).client_id("millpond-demo").request_timeout(Duration::from_secs(10));
+async fn load(deployment: &mut Deployment, flights: &Arc<Vec<Flight>>, partitions: usize, progress: &Progress) -> Result<Loaded> {
+    let client = Client::builder().bootstrap(&deployment.servers()).client_id("millpond-demo").request_timeout(Duration::from_secs(10));
     let client = client.connect().await.context("connecting")?;
     // The flights are from 2013, so time-based retention would delete them immediately.
     let topic = NewTopic::new(TOPIC).partitions(u32::try_from(partitions).context("too many partitions")?).set("retention.ms", "-1");
     client.admin().create_topic(topic).await.context("creating the topic")?;
-    let victim = stage.leader().await?;
+    let victim = deployment.leader().await?;
     let counts = Arc::new(Counts::new(flights.len()));
-    let bar = voice.bar("writing", flights.len() as u64);
+    let bar = progress.bar("writing", flights.len() as u64);
     let began = Instant::now();
     let loading = load::load(client.clone(), Arc::clone(flights), partitions, Arc::clone(&counts), bar.clone());
     let mut loading = tokio::spawn(loading);
     let (killed, in_flight) = tokio::select! {
-        killed = kill(stage, victim, &counts, &bar, voice) => killed?,
+        killed = kill(deployment, victim, &counts, &bar, progress) => killed?,
         done = &mut loading => {
             done.context("loading")??;
             bail!("too few records: all {} were acknowledged before the server could be killed", flights.len());
         }
     };
     // In a cluster, the write phase may finish before this server is ready again.
-    let recovery = stage.start_again().await?;
+    let recovery = deployment.restart().await?;
     let ready = Instant::now();
-    let down = if stage.is_alone() { ready - killed } else { Duration::ZERO };
+    let down = if deployment.is_single_node() { ready - killed } else { Duration::ZERO };
     let crash = Crash { killed, ready, in_flight, recovery, down };
     let ways = loading.await.context("loading")??;
     bar.finish_and_clear();
-    Ok(Loaded { client, servers: stage.servers_count(), ways, took: began.elapsed(), crash })
+    Ok(Loaded { client, servers: deployment.servers_count(), traces: ways, took: began.elapsed(), crash })
 }
 
 /// Kills a server once half the records are acknowledged. Returns the kill time and the number of records in flight.
-async fn kill(stage: &mut Stage, victim: usize, counts: &Counts, bar: &ProgressBar, voice: &Voice) -> Result<(Instant, usize)> {
+async fn kill(deployment: &mut Deployment, victim: usize, counts: &Counts, bar: &ProgressBar, progress: &Progress) -> Result<(Instant, usize)> {
     counts.reached.notified().await;
     let in_flight = counts.in_flight();
     let killed = Instant::now();
-    stage.kill(victim).await?;
-    bar.suspend(|| voice.say(format_args!("Killed {} with {in_flight} records on their way; starting it again", stage.name(victim))));
+    deployment.kill(victim).await?;
+    bar.suspend(|| progress.print(format_args!("Killed {} with {in_flight} records on their way; starting it again", deployment.name(victim))));
     Ok((killed, in_flight))
 }
 
 /// Replays in three ways, and checks each.
-async fn read_back(source: Source, flights: &[Flight], loaded: &Loaded, partitions: u32, voice: &Voice) -> Result<Report> {
-    let acks: Vec<check::Ack> = loaded.ways.iter().map(|way| way.ack).collect();
+async fn read_back(source: Source, flights: &[Flight], loaded: &Loaded, partitions: u32, progress: &Progress) -> Result<Report> {
+    let acks: Vec<check::Ack> = loaded.traces.iter().map(|trace| trace.ack).collect();
     let sent = Sent { flights, acks: &acks, partitions };
     let mut reads: Vec<(String, Read, check::Differences)> = Vec::new();
     // An offset that every partition has.
@@ -179,7 +179,7 @@ async fn read_back(source: Source, flights: &[Flight], loaded: &Loaded, partitio
         (format!("from {date}"), Position::Time(time_ms), sent.offsets_of(time_ms)),
     ];
     for (what, position, from) in ways {
-        let bar = voice.bar("reading", flights.len() as u64);
+        let bar = progress.bar("reading", flights.len() as u64);
         let read = replay::read(&loaded.client, position, &bar).await.with_context(|| format!("replaying {what}"))?;
         bar.finish_and_clear();
         let differences = sent.check(&from, read.seen());

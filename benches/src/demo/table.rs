@@ -1,6 +1,6 @@
 //! Final report of the demo.
 
-use super::{Loaded, check::Differences, load::Way, replay::Read};
+use super::{Loaded, check::Differences, load::SendTrace, replay::Read};
 use crate::{
     flights::{Flight, Source},
     report::table::columns,
@@ -52,8 +52,8 @@ fn per(amount: u64, time: Duration) -> f64 {
     amount as f64 / time.as_secs_f64().max(1e-9)
 }
 
-fn percentile(sorted: &[Duration], share: f64) -> u64 {
-    let at = (sorted.len() as f64 * share).ceil() as usize;
+fn percentile(sorted: &[Duration], quantile: f64) -> u64 {
+    let at = (sorted.len() as f64 * quantile).ceil() as usize;
     sorted.get(at.saturating_sub(1)).map_or(0, |wait| wait.as_nanos() as u64)
 }
 
@@ -62,21 +62,21 @@ impl Report {
         let crash = &loaded.crash;
         let down = crash.down;
         let bytes = flights.iter().map(Flight::bytes).sum();
-        let wait = |way: &Way| way.acked - way.handed;
-        let untouched = |way: &&Way| way.acked < crash.killed || way.handed > crash.ready;
-        let mut waits: Vec<Duration> = loaded.ways.iter().filter(untouched).map(wait).collect();
+        let wait = |trace: &SendTrace| trace.acked - trace.sent;
+        let untouched = |trace: &&SendTrace| trace.acked < crash.killed || trace.sent > crash.ready;
+        let mut waits: Vec<Duration> = loaded.traces.iter().filter(untouched).map(wait).collect();
         waits.sort_unstable();
         let serving = loaded.took.saturating_sub(down);
-        let row = |(what, read, wrong): &(String, Read, Differences)| ReplayRow {
+        let row = |(what, read, differences): &(String, Read, Differences)| ReplayRow {
             what: what.clone(),
             records: read.len(),
             bytes: read.bytes,
             seconds: read.took.as_secs_f64(),
             records_per_s: per(read.len() as u64, read.took),
             bytes_per_s: per(read.bytes, read.took),
-            differences: wrong.count,
+            differences: differences.count,
         };
-        let listed = reads.iter().flat_map(|(what, _, wrong)| wrong.listed.iter().map(move |line| format!("reading {what}: {line}")));
+        let listed = reads.iter().flat_map(|(what, _, differences)| differences.listed.iter().map(move |line| format!("reading {what}: {line}")));
         Self {
             input: source.to_string(),
             servers: loaded.servers,
@@ -88,10 +88,10 @@ impl Report {
             ack_p50_ns: percentile(&waits, 0.5),
             ack_p99_ns: percentile(&waits, 0.99),
             in_flight_at_kill: crash.in_flight,
-            ack_max_ns: loaded.ways.iter().map(wait).max().unwrap_or_default().as_nanos() as u64,
+            ack_max_ns: loaded.traces.iter().map(wait).max().unwrap_or_default().as_nanos() as u64,
             recovery_s: crash.recovery.as_secs_f64(),
             replays: reads.iter().map(row).collect(),
-            differences: reads.iter().map(|(_, _, wrong)| wrong.count).sum(),
+            differences: reads.iter().map(|(_, _, differences)| differences.count).sum(),
             listed: listed.collect(),
         }
     }

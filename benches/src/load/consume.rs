@@ -1,9 +1,9 @@
 //! Consumer load: tailing the log or reading it in bulk.
 
-use super::{Measured, Window, Work, all, produce::arrived, unshare};
+use super::{Measured, Window, Work, try_join_all, produce::record_arrivals, unshare};
 use crate::{
     batches::Shape,
-    system::{Chunk, Consumer, ConsumerSpec, Reading, Seat, System, Topic},
+    system::{Chunk, Consumer, ConsumerSpec, ReadMode, ConnectionIndex, System, Topic},
 };
 use anyhow::Result;
 use std::{
@@ -13,7 +13,7 @@ use std::{
 };
 
 /// Maximum time that tailing consumers keep reading after the window, to receive the records sent within it.
-const FOLLOW_ON: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A consumer workload.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Consume<S> {
     /// Total number of connections.
     pub connections: usize,
     /// The read mode.
-    pub reading: Reading,
+    pub reading: ReadMode,
     /// Bytes per fetch.
     pub fetch_bytes: usize,
     /// Check checksums.
@@ -43,7 +43,7 @@ impl<S: System> Work for Consume<S> {
 
     async fn open(&self, number: usize) -> Result<S::Consumer> {
         let spec = ConsumerSpec {
-            seat: Seat { number, of: self.connections },
+            index: ConnectionIndex { number, total: self.connections },
             topics: self.topics.clone(),
             reading: self.reading,
             fetch_bytes: self.fetch_bytes,
@@ -54,54 +54,54 @@ impl<S: System> Work for Consume<S> {
     }
 
     async fn run(&self, open: Vec<(usize, S::Consumer)>, window: Window) -> Result<Measured> {
-        let measured = Rc::new(RefCell::new(Measured::new(&window, self.ends_by_itself())));
+        let measured = Rc::new(RefCell::new(Measured::new(&window, self.is_finite())));
         let since = self.stamps.as_ref().map(|(_, since)| *since);
         let read = |(_, consumer): (usize, S::Consumer)| read(consumer, self.reading, since, window, Rc::clone(&measured));
-        all(open.into_iter().map(read).collect()).await?;
+        try_join_all(open.into_iter().map(read).collect()).await?;
         unshare(measured)
     }
 
-    fn ends_by_itself(&self) -> bool {
-        matches!(self.reading, Reading::Once { .. })
+    fn is_finite(&self) -> bool {
+        matches!(self.reading, ReadMode::Once { .. })
     }
 }
 
 async fn read(
     mut consumer: impl Consumer,
-    reading: Reading,
+    reading: ReadMode,
     since: Option<Instant>,
     window: Window,
     measured: Rc<RefCell<Measured>>,
 ) -> Result<()> {
     let mut chunk = Chunk::default();
-    let end = if reading == Reading::Follow { window.to + FOLLOW_ON } else { window.to };
+    let end = if reading == ReadMode::Tail { window.to + DRAIN_TIMEOUT } else { window.to };
     loop {
         match reading {
-            Reading::Once { .. } => consumer.next(&mut chunk).await?,
-            Reading::Follow | Reading::Again { .. } => match tokio::time::timeout_at(end.into(), consumer.next(&mut chunk)).await {
+            ReadMode::Once { .. } => consumer.next(&mut chunk).await?,
+            ReadMode::Tail | ReadMode::Repeat { .. } => match tokio::time::timeout_at(end.into(), consumer.next(&mut chunk)).await {
                 Ok(read) => read?,
                 Err(_) => return Ok(()),
             },
         }
         let now = Instant::now();
         let mut measured = measured.borrow_mut();
-        if let Some(asked) = chunk.asked
+        if let Some(requested_at) = chunk.requested_at
             && chunk.bytes > 0
         {
-            measured.requests.ended(now, now - asked, chunk.records, chunk.bytes);
-            measured.requests.took(asked, now - asked);
+            measured.requests.record_completion(now, now - requested_at, chunk.records, chunk.bytes);
+            measured.requests.record_latency(requested_at, now - requested_at);
             measured.ended = measured.ended.max(now);
         }
         if let Some(since) = since {
-            arrived(&mut measured, since, &window, &chunk.stamps);
+            record_arrivals(&mut measured, since, &window, &chunk.stamps);
         }
         let over = match reading {
-            Reading::Once { .. } => false,
-            Reading::Again { .. } => now >= end,
+            ReadMode::Once { .. } => false,
+            ReadMode::Repeat { .. } => now >= end,
             // Stop only once all records sent in the window must have arrived.
-            Reading::Follow => now >= end || (now >= window.to && chunk.bytes == 0),
+            ReadMode::Tail => now >= end || (now >= window.to && chunk.bytes == 0),
         };
-        if over || chunk.over {
+        if over || chunk.finished {
             return Ok(());
         }
     }

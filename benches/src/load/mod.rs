@@ -7,7 +7,7 @@
 //! - `schedule`: the intended send times of an open loop
 
 pub mod consume;
-pub mod pace;
+pub mod schedule;
 pub mod produce;
 #[cfg(test)]
 mod tests;
@@ -23,9 +23,9 @@ use std::{
 use tokio::task::LocalSet;
 
 /// Delay between opening the last connection and starting the run.
-const RUN_UP: Duration = Duration::from_millis(20);
+const START_DELAY: Duration = Duration::from_millis(20);
 /// Time allowed for outstanding responses after the end of the run.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Duration and CPU placement of a run.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub struct Plan {
     /// CPUs of the generator, one thread each; empty for one unpinned thread.
     pub cpus: Vec<usize>,
     /// Whether the threads run at the lowest scheduling priority.
-    pub humble: bool,
+    pub low_priority: bool,
 }
 
 /// The start time and measurement window of a run.
@@ -66,9 +66,9 @@ pub struct Measured {
 }
 
 impl Measured {
-    fn new(window: &Window, ends_by_itself: bool) -> Self {
+    fn new(window: &Window, is_finite: bool) -> Self {
         let hist = crate::measure::latencies;
-        let requests = if ends_by_itself { Recorder::open_ended(window.from) } else { Recorder::new(window.from, window.to - window.from) };
+        let requests = if is_finite { Recorder::open_ended(window.from) } else { Recorder::new(window.from, window.to - window.from) };
         Self { requests, end_to_end: hist(), late: hist(), refused: 0, ended: window.from }
     }
 
@@ -96,7 +96,7 @@ pub trait Work: Sync {
     fn run(&self, open: Vec<(usize, Self::Open)>, window: Window) -> impl Future<Output = Result<Measured>>;
 
     /// Returns whether the workload runs until its data is exhausted, which may exceed the planned window.
-    fn ends_by_itself(&self) -> bool {
+    fn is_finite(&self) -> bool {
         false
     }
 }
@@ -118,7 +118,7 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
             let ready = ready.clone();
             let thread = std::thread::Builder::new().name(format!("load-{number}"));
             let body = move || {
-                settle_down(*cpu, plan.humble)?;
+                configure_thread(*cpu, plan.low_priority)?;
                 on_thread(work, number, threads, plan, &ready, &started)
             };
             running.push(thread.spawn_scoped(scope, body).context("starting a thread")?);
@@ -126,7 +126,7 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
         drop(ready);
         let all_open = is_ready.iter().take(threads).filter(|open| *open).count() == threads;
         if all_open {
-            let begin = Instant::now() + RUN_UP;
+            let begin = Instant::now() + START_DELAY;
             let window = Window { begin, from: begin + plan.warm_up, to: begin + plan.warm_up + plan.duration };
             for start in &starts {
                 // If the thread has exited, its error is returned below.
@@ -150,11 +150,11 @@ pub fn run<W: Work>(work: &W, plan: &Plan, began: impl FnOnce(Window)) -> Result
 
 /// Producers and tailing consumers that share a window and threads.
 #[derive(Clone, Debug)]
-pub struct Both<A, B> {
+pub struct EndToEnd<A, B> {
     /// Source of the request measurements.
     pub producers: A,
     /// Source of the end-to-end latencies.
-    pub followers: B,
+    pub consumers: B,
 }
 
 /// A producer or consumer connection.
@@ -162,43 +162,43 @@ pub enum Either<A, B> {
     /// A producer connection.
     Producer(A),
     /// A tailing consumer connection.
-    Follower(B),
+    Consumer(B),
 }
 
-impl<A: Work, B: Work> Work for Both<A, B> {
+impl<A: Work, B: Work> Work for EndToEnd<A, B> {
     type Open = Either<A::Open, B::Open>;
 
     fn connections(&self) -> usize {
-        self.producers.connections() + self.followers.connections()
+        self.producers.connections() + self.consumers.connections()
     }
 
     async fn open(&self, number: usize) -> Result<Self::Open> {
         // Open the consumers first, so that they are connected before anything is sent.
-        match number.checked_sub(self.followers.connections()) {
-            None => Ok(Either::Follower(self.followers.open(number).await?)),
+        match number.checked_sub(self.consumers.connections()) {
+            None => Ok(Either::Consumer(self.consumers.open(number).await?)),
             Some(number) => Ok(Either::Producer(self.producers.open(number).await?)),
         }
     }
 
     async fn run(&self, open: Vec<(usize, Self::Open)>, window: Window) -> Result<Measured> {
-        let (mut producers, mut followers) = (Vec::new(), Vec::new());
+        let (mut producers, mut consumers) = (Vec::new(), Vec::new());
         for (number, one) in open {
             match one {
-                Either::Producer(one) => producers.push((number - self.followers.connections(), one)),
-                Either::Follower(one) => followers.push((number, one)),
+                Either::Producer(one) => producers.push((number - self.consumers.connections(), one)),
+                Either::Consumer(one) => consumers.push((number, one)),
             }
         }
-        let (mut sent, seen) = tokio::try_join!(self.producers.run(producers, window), self.followers.run(followers, window))?;
+        let (mut sent, seen) = tokio::try_join!(self.producers.run(producers, window), self.consumers.run(consumers, window))?;
         sent.end_to_end = seen.end_to_end;
         Ok(sent)
     }
 }
 
-fn settle_down(cpu: Option<usize>, humble: bool) -> Result<()> {
+fn configure_thread(cpu: Option<usize>, low_priority: bool) -> Result<()> {
     if let Some(cpu) = cpu {
         sys::pin_thread(&[cpu]).with_context(|| format!("binding the load generator to CPU {cpu}"))?;
     }
-    if humble { sys::give_way().context("lowering the priority of a thread") } else { Ok(()) }
+    if low_priority { sys::lower_priority().context("lowering the priority of a thread") } else { Ok(()) }
 }
 
 fn on_thread<W: Work>(
@@ -228,19 +228,19 @@ fn on_thread<W: Work>(
         let Ok(window) = started.recv() else { return Ok(None) };
         tokio::time::sleep_until(window.begin.into()).await;
         let measured = work.run(open, window);
-        if work.ends_by_itself() {
+        if work.is_finite() {
             return measured.await.map(Some);
         }
-        let until = window.to + plan.duration + PATIENCE;
+        let until = window.to + plan.duration + RESPONSE_TIMEOUT;
         match tokio::time::timeout_at(until.into(), measured).await {
             Ok(measured) => measured.map(Some),
-            Err(_) => bail!("a request got no response within {PATIENCE:?} after the end of the run"),
+            Err(_) => bail!("a request got no response within {RESPONSE_TIMEOUT:?} after the end of the run"),
         }
     })
 }
 
 /// Runs one future per connection concurrently; the first error cancels the rest.
-async fn all<F: Future<Output = Result<()>> + 'static>(futures: Vec<F>) -> Result<()> {
+async fn try_join_all<F: Future<Output = Result<()>> + 'static>(futures: Vec<F>) -> Result<()> {
     let mut tasks = tokio::task::JoinSet::new();
     for future in futures {
         tasks.spawn_local(future);

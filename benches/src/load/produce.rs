@@ -1,15 +1,15 @@
 //! Producer load, in a closed loop (a fixed number of requests in flight) or an open loop (scheduled send times, independent of the responses).
 
 use super::{
-    Measured, Window, Work, all,
-    pace::{Due, Gaps, hand_out},
+    Measured, Window, Work, try_join_all,
+    schedule::{DueQueue, Gaps, dispatch},
     unshare,
 };
 use crate::{
     args::{Arrivals, Distribution},
     batches::{Picker, Shape},
     measure::record,
-    system::{Acks, Producer, ProducerSpec, Seat, System, Topic},
+    system::{Acks, Producer, ProducerSpec, ConnectionIndex, System, Topic},
 };
 use anyhow::{Result, ensure};
 use std::{cell::RefCell, rc::Rc, time::Instant};
@@ -21,7 +21,7 @@ const OPEN_IN_FLIGHT: usize = 256;
 
 /// Closed-loop or open-loop sending.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Pace {
+pub enum LoopMode {
     /// Sends whenever a connection has fewer than `in_flight` requests outstanding.
     Closed {
         /// Requests in flight per connection.
@@ -48,7 +48,7 @@ pub struct Produce<S> {
     /// Total number of connections.
     pub connections: usize,
     /// Closed or open loop.
-    pub pace: Pace,
+    pub mode: LoopMode,
     /// Acknowledgement level.
     pub acks: Acks,
     /// Whether the producers are idempotent.
@@ -58,7 +58,7 @@ pub struct Produce<S> {
     /// See [`ProducerSpec::stamp_since`].
     pub stamp_since: Option<Instant>,
     /// Total bytes to send, instead of running until the window ends. Closed loop only.
-    pub bytes_all: Option<u64>,
+    pub bytes_total: Option<u64>,
 }
 
 impl<S: System> Work for Produce<S> {
@@ -70,7 +70,7 @@ impl<S: System> Work for Produce<S> {
 
     async fn open(&self, number: usize) -> Result<S::Producer> {
         let spec = ProducerSpec {
-            seat: Seat { number, of: self.connections },
+            index: ConnectionIndex { number, total: self.connections },
             topics: self.topics.clone(),
             shape: Rc::new(self.shape.clone()),
             acks: self.acks,
@@ -81,26 +81,26 @@ impl<S: System> Work for Produce<S> {
     }
 
     async fn run(&self, open: Vec<(usize, S::Producer)>, window: Window) -> Result<Measured> {
-        let measured = Rc::new(RefCell::new(Measured::new(&window, self.ends_by_itself())));
+        let measured = Rc::new(RefCell::new(Measured::new(&window, self.is_finite())));
         let mine = open.len();
         let task = |(number, producer): (usize, S::Producer)| Sender {
-            lanes: Lanes::new(&self.shape, producer.lanes(), number as u64),
+            partitions: PartitionPicker::new(&self.shape, producer.partition_count(), number as u64),
             batch: producer.batch(),
             producer,
             measured: Rc::clone(&measured),
             correct_omission: self.correct_omission,
-            bytes_left: self.bytes_all.map_or(u64::MAX, |bytes| bytes / self.connections as u64),
+            bytes_left: self.bytes_total.map_or(u64::MAX, |bytes| bytes / self.connections as u64),
             window,
         };
         let senders: Vec<_> = open.into_iter().map(task).collect();
-        match self.pace {
-            Pace::Closed { in_flight } => all(senders.into_iter().map(|s| s.closed(in_flight)).collect()).await?,
-            Pace::Open { per_s, arrivals } => {
-                let due: Vec<Rc<Due>> = senders.iter().map(|_| Rc::new(Due::default())).collect();
+        match self.mode {
+            LoopMode::Closed { in_flight } => try_join_all(senders.into_iter().map(|s| s.closed(in_flight)).collect()).await?,
+            LoopMode::Open { per_s, arrivals } => {
+                let due: Vec<Rc<DueQueue>> = senders.iter().map(|_| Rc::new(DueQueue::default())).collect();
                 let gaps = Gaps::new(per_s * mine as f64 / self.connections as f64, arrivals, self.shape.seed);
                 let late = Rc::new(RefCell::new(crate::measure::latencies()));
-                let pacer = hand_out(gaps, window, due.clone(), Rc::clone(&late));
-                let sending = all(senders.into_iter().zip(due).map(|(s, due)| s.open(due)).collect());
+                let pacer = dispatch(gaps, window, due.clone(), Rc::clone(&late));
+                let sending = try_join_all(senders.into_iter().zip(due).map(|(s, due)| s.open(due)).collect());
                 tokio::try_join!(pacer, sending)?;
                 measured.borrow_mut().late = unshare(late)?;
             }
@@ -108,32 +108,32 @@ impl<S: System> Work for Produce<S> {
         unshare(measured)
     }
 
-    fn ends_by_itself(&self) -> bool {
-        self.bytes_all.is_some()
+    fn is_finite(&self) -> bool {
+        self.bytes_total.is_some()
     }
 }
 
 /// Picks among a connection's partitions: round-robin or, with keys, by the key distribution.
-struct Lanes {
+struct PartitionPicker {
     picker: Picker,
-    lanes: u64,
+    partitions: u64,
 }
 
-impl Lanes {
-    fn new(shape: &Shape, lanes: usize, seed: u64) -> Self {
+impl PartitionPicker {
+    fn new(shape: &Shape, partitions: usize, seed: u64) -> Self {
         let (bound, distribution) =
-            if shape.keys == 0 { (lanes as u64, Distribution::Sequential) } else { (shape.keys, shape.distribution) };
-        Self { picker: Picker::new(bound, distribution, shape.seed ^ seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)), lanes: lanes as u64 }
+            if shape.keys == 0 { (partitions as u64, Distribution::Sequential) } else { (shape.keys, shape.distribution) };
+        Self { picker: Picker::new(bound, distribution, shape.seed ^ seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)), partitions: partitions as u64 }
     }
 
     fn next(&mut self) -> usize {
-        (self.picker.pick() % self.lanes) as usize
+        (self.picker.pick() % self.partitions) as usize
     }
 }
 
 struct Sender<P> {
     producer: P,
-    lanes: Lanes,
+    partitions: PartitionPicker,
     batch: (u64, u64),
     measured: Rc<RefCell<Measured>>,
     correct_omission: Option<std::time::Duration>,
@@ -151,8 +151,8 @@ impl<P: Producer> Sender<P> {
             let now = Instant::now();
             let goes_on = if self.bytes_left == u64::MAX { now < self.window.to } else { self.bytes_left > 0 };
             while let Some(slot) = free.pop_if(|_| goes_on && self.bytes_left > 0) {
-                let lane = self.lanes.next();
-                self.producer.put(slot, lane, now)?;
+                let partition = self.partitions.next();
+                self.producer.put(slot, partition, now)?;
                 slots[slot] = now;
                 if self.bytes_left != u64::MAX {
                     self.bytes_left = self.bytes_left.saturating_sub(self.batch.1);
@@ -163,25 +163,25 @@ impl<P: Producer> Sender<P> {
                 return Ok(());
             }
             acks.clear();
-            self.producer.turn(&mut acks).await?;
+            self.producer.receive_acks(&mut acks).await?;
             self.count(&acks, &slots);
             free.extend(acks.iter().map(|ack| ack.slot));
         }
     }
 
     /// Sends a batch at each scheduled time.
-    async fn open(mut self, due: Rc<Due>) -> Result<()> {
+    async fn open(mut self, due: Rc<DueQueue>) -> Result<()> {
         let mut slots = vec![self.window.begin; OPEN_IN_FLIGHT];
         let mut free: Vec<usize> = (0..OPEN_IN_FLIGHT).collect();
         let mut acks = Vec::with_capacity(OPEN_IN_FLIGHT);
         loop {
             while !free.is_empty()
-                && let Some(moment) = due.pop()
+                && let Some(send_at) = due.pop()
             {
                 let slot = free.pop().expect("just seen not to be empty");
-                let lane = self.lanes.next();
-                self.producer.put(slot, lane, moment)?;
-                slots[slot] = moment;
+                let partition = self.partitions.next();
+                self.producer.put(slot, partition, send_at)?;
+                slots[slot] = send_at;
             }
             let idle = free.len() == OPEN_IN_FLIGHT;
             if idle && due.is_over() {
@@ -190,7 +190,7 @@ impl<P: Producer> Sender<P> {
             }
             acks.clear();
             tokio::select! {
-                turned = self.producer.turn(&mut acks), if !idle => turned?,
+                turned = self.producer.receive_acks(&mut acks), if !idle => turned?,
                 () = due.changed(), if !free.is_empty() && !due.is_over() => {}
             }
             self.count(&acks, &slots);
@@ -204,16 +204,16 @@ impl<P: Producer> Sender<P> {
         for ack in acks {
             let intended = slots[ack.slot];
             let latency = now.saturating_duration_since(intended);
-            if !ack.taken {
+            if !ack.accepted {
                 measured.refused += 1;
                 continue;
             }
-            measured.requests.ended(now, latency, self.batch.0, self.batch.1);
-            measured.requests.took(intended, latency);
+            measured.requests.record_completion(now, latency, self.batch.0, self.batch.1);
+            measured.requests.record_latency(intended, latency);
             if let Some(interval) = self.correct_omission {
                 let mut missed = latency.saturating_sub(interval);
                 while missed >= interval && !interval.is_zero() {
-                    measured.requests.took(intended, missed);
+                    measured.requests.record_latency(intended, missed);
                     missed -= interval;
                 }
             }
@@ -228,16 +228,16 @@ impl<S> Produce<S> {
     /// If a parameter is out of range or the parameters conflict.
     pub fn check(&self) -> Result<()> {
         ensure!(self.connections >= 1 && !self.topics.is_empty(), "a run needs a connection and a topic");
-        if let Pace::Closed { in_flight } = self.pace {
+        if let LoopMode::Closed { in_flight } = self.mode {
             ensure!((1..=100_000).contains(&in_flight), "requests in flight must be between 1 and 100,000");
         }
-        ensure!(self.bytes_all.is_none() || matches!(self.pace, Pace::Closed { .. }), "a byte limit requires a closed loop");
+        ensure!(self.bytes_total.is_none() || matches!(self.mode, LoopMode::Closed { .. }), "a byte limit requires a closed loop");
         Ok(())
     }
 }
 
 /// Records the end-to-end latency of each received timestamp that lies within the window.
-pub(super) fn arrived(measured: &mut Measured, since: Instant, window: &Window, stamps: &[u64]) {
+pub(super) fn record_arrivals(measured: &mut Measured, since: Instant, window: &Window, stamps: &[u64]) {
     let now = Instant::now();
     for ns in stamps {
         let intended = since + std::time::Duration::from_nanos(*ns);

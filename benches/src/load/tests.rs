@@ -1,7 +1,7 @@
 use super::{
     consume::Consume,
-    pace::{Due, Gaps, hand_out},
-    produce::{Pace, Produce},
+    schedule::{DueQueue, Gaps, dispatch},
+    produce::{LoopMode, Produce},
     *,
 };
 use crate::{
@@ -9,16 +9,16 @@ use crate::{
     batches::Shape,
     measure::Latency,
     mock::Mock,
-    system::{Acks, Reading, System, Topic, native::Native},
+    system::{Acks, ReadMode, System, Topic, native::Native},
 };
 
 const MS: Duration = Duration::from_millis(1);
 
 fn plan(duration: Duration) -> Plan {
-    Plan { warm_up: 20 * MS, duration, cpus: vec![], humble: false }
+    Plan { warm_up: 20 * MS, duration, cpus: vec![], low_priority: false }
 }
 
-fn produce(mock: &Mock, connections: usize, pace: Pace) -> Produce<Native> {
+fn produce(mock: &Mock, connections: usize, mode: LoopMode) -> Produce<Native> {
     let system = Native::new(std::slice::from_ref(&mock.address));
     let topic = Topic { name: "t".into(), partitions: 3 };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -28,12 +28,12 @@ fn produce(mock: &Mock, connections: usize, pace: Pace) -> Produce<Native> {
         topics: vec![topic],
         shape: Shape { records: 4, ..Shape::single(1000) },
         connections,
-        pace,
+        mode,
         acks: Acks::Synced,
         idempotent: true,
         correct_omission: None,
         stamp_since: None,
-        bytes_all: None,
+        bytes_total: None,
     }
 }
 
@@ -44,7 +44,7 @@ fn stored(mock: &Mock) -> u64 {
 #[test]
 fn a_closed_loop_counts_what_it_sent() {
     let mock = Mock::start();
-    let work = produce(&mock, 5, Pace::Closed { in_flight: 3 });
+    let work = produce(&mock, 5, LoopMode::Closed { in_flight: 3 });
     let measured = run(&work, &Plan { cpus: vec![], ..plan(200 * MS) }, |_| ()).expect("it runs");
     let totals = measured.requests.totals();
     assert!(totals.requests > 50, "{totals:?}");
@@ -59,8 +59,8 @@ fn a_closed_loop_counts_what_it_sent() {
 #[test]
 fn byte_limited_run_is_read_back_completely() {
     let mock = Mock::start();
-    let mut work = produce(&mock, 4, Pace::Closed { in_flight: 8 });
-    work.bytes_all = Some(2_000_000);
+    let mut work = produce(&mock, 4, LoopMode::Closed { in_flight: 8 });
+    work.bytes_total = Some(2_000_000);
     let sent = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(MS) }, |_| ()).expect("it runs").requests.totals();
     assert_eq!(sent.records, stored(&mock));
     assert!((2_000_000..2_000_000 + 4 * 8 * 5_000).contains(&sent.bytes), "{sent:?}");
@@ -68,7 +68,7 @@ fn byte_limited_run_is_read_back_completely() {
         system: work.system,
         topics: work.topics,
         connections: 2,
-        reading: Reading::Once { background: true },
+        reading: ReadMode::Once { background: true },
         fetch_bytes: 100_000,
         verify: true,
         stamps: None,
@@ -80,14 +80,14 @@ fn byte_limited_run_is_read_back_completely() {
 #[test]
 fn repeated_reads_fill_the_window() {
     let mock = Mock::start();
-    let mut work = produce(&mock, 1, Pace::Closed { in_flight: 8 });
-    work.bytes_all = Some(100_000);
+    let mut work = produce(&mock, 1, LoopMode::Closed { in_flight: 8 });
+    work.bytes_total = Some(100_000);
     run(&work, &plan(MS), |_| ()).expect("it runs");
     let read = Consume {
         system: work.system,
         topics: work.topics,
         connections: 1,
-        reading: Reading::Again { background: false },
+        reading: ReadMode::Repeat { background: false },
         fetch_bytes: 50_000,
         verify: false,
         stamps: None,
@@ -99,7 +99,7 @@ fn repeated_reads_fill_the_window() {
 #[test]
 fn open_loop_keeps_its_rate_and_avoids_coordinated_omission() {
     let mock = Mock::start();
-    let work = produce(&mock, 1, Pace::Open { per_s: 1000.0, arrivals: Arrivals::Even });
+    let work = produce(&mock, 1, LoopMode::Open { per_s: 1000.0, arrivals: Arrivals::Even });
     // One response takes 200 ms. A closed loop with one request in flight would record one slow request; here every request due during the stall is late.
     mock.state().stalls = vec![200 * MS];
     let measured = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(600 * MS) }, |_| ()).expect("it runs");
@@ -114,19 +114,19 @@ fn open_loop_keeps_its_rate_and_avoids_coordinated_omission() {
 #[test]
 fn tailing_consumer_sees_every_batch_scheduled_in_the_window() {
     let mock = Mock::start();
-    let mut work = produce(&mock, 2, Pace::Open { per_s: 500.0, arrivals: Arrivals::Poisson });
+    let mut work = produce(&mock, 2, LoopMode::Open { per_s: 500.0, arrivals: Arrivals::Poisson });
     let since = Instant::now();
     work.stamp_since = Some(since);
     let follow = Consume {
         system: work.system.clone(),
         topics: work.topics.clone(),
         connections: 2,
-        reading: Reading::Follow,
+        reading: ReadMode::Tail,
         fetch_bytes: 1 << 20,
         verify: true,
         stamps: Some((work.shape.clone(), since)),
     };
-    let both = run(&Both { producers: work, followers: follow }, &plan(300 * MS), |_| ()).expect("both run");
+    let both = run(&EndToEnd { producers: work, consumers: follow }, &plan(300 * MS), |_| ()).expect("both run");
     assert!(both.requests.latency().len() > 50);
     assert_eq!(both.end_to_end.len(), both.requests.latency().len());
     assert!(both.end_to_end.max() < 1_000_000_000);
@@ -135,7 +135,7 @@ fn tailing_consumer_sees_every_batch_scheduled_in_the_window() {
 #[test]
 fn overload_rejections_are_counted_separately() {
     let mock = Mock::start();
-    let mut work = produce(&mock, 1, Pace::Closed { in_flight: 1 });
+    let mut work = produce(&mock, 1, LoopMode::Closed { in_flight: 1 });
     work.idempotent = false;
     mock.state().overloaded = 7;
     let measured = run(&work, &Plan { warm_up: Duration::ZERO, ..plan(100 * MS) }, |_| ()).expect("it runs");
@@ -147,7 +147,7 @@ fn overload_rejections_are_counted_separately() {
 #[test]
 fn connection_setup_error_fails_the_run() {
     let mock = Mock::start();
-    let mut work = produce(&mock, 3, Pace::Closed { in_flight: 1 });
+    let mut work = produce(&mock, 3, LoopMode::Closed { in_flight: 1 });
     work.topics = vec![Topic { name: "missing".into(), partitions: 1 }];
     let error = run(&work, &plan(MS), |_| ()).err().expect("it has no topic");
     assert!(format!("{error:#}").contains("no such topic"), "{error:#}");
@@ -168,9 +168,9 @@ fn send_times_are_dispatched_round_robin_and_never_early() {
     runtime.block_on(async {
         let begin = Instant::now();
         let window = Window { begin, from: begin, to: begin + 20 * MS };
-        let due: Vec<Rc<Due>> = (0..3).map(|_| Rc::default()).collect();
+        let due: Vec<Rc<DueQueue>> = (0..3).map(|_| Rc::default()).collect();
         let late = Rc::new(std::cell::RefCell::new(crate::measure::latencies()));
-        hand_out(Gaps::new(1000.0, Arrivals::Even, 1), window, due.clone(), Rc::clone(&late)).await.expect("a timer");
+        dispatch(Gaps::new(1000.0, Arrivals::Even, 1), window, due.clone(), Rc::clone(&late)).await.expect("a timer");
         assert_eq!(late.borrow().len(), 19);
         let moments: Vec<Vec<Instant>> = due.iter().map(|due| std::iter::from_fn(|| due.pop()).collect()).collect();
         assert_eq!(moments.iter().map(Vec::len).collect::<Vec<_>>(), [7, 6, 6]);

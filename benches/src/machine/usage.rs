@@ -59,7 +59,7 @@ fn status_bytes(status: &str, name: &str) -> u64 {
 
 impl Process {
     /// Samples the resource usage of process `pid`.
-    pub fn look(pid: u32) -> io::Result<Self> {
+    pub fn sample(pid: u32) -> io::Result<Self> {
         let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat"));
         let (_, cpu) = stat(&fs::read_to_string(format!("/proc/{pid}/stat"))?).ok_or_else(bad)?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;

@@ -7,14 +7,14 @@ fn throughput_uses_completion_time_and_latency_uses_intended_time() {
     let from = Instant::now() + 10 * MS;
     let mut recorder = Recorder::new(from, 250 * MS);
     // Began in the warm-up, ended inside: throughput only.
-    recorder.ended(from + MS, 5 * MS, 10, 1000);
-    recorder.took(from - 4 * MS, 5 * MS);
+    recorder.record_completion(from + MS, 5 * MS, 10, 1000);
+    recorder.record_latency(from - 4 * MS, 5 * MS);
     // Scheduled inside the window, completed after it: latency only.
-    recorder.ended(from + 400 * MS, 200 * MS, 10, 1000);
-    recorder.took(from + 200 * MS, 200 * MS);
+    recorder.record_completion(from + 400 * MS, 200 * MS, 10, 1000);
+    recorder.record_latency(from + 200 * MS, 200 * MS);
     // In the last, shorter slot.
-    recorder.ended(from + 249 * MS, MS, 1, 7);
-    recorder.took(from + 248 * MS, MS);
+    recorder.record_completion(from + 249 * MS, MS, 1, 7);
+    recorder.record_latency(from + 248 * MS, MS);
     assert_eq!(recorder.totals(), Totals { requests: 2, records: 11, bytes: 1007 });
     assert_eq!(recorder.latency().len(), 2);
     let series = recorder.series();
@@ -27,10 +27,10 @@ fn throughput_uses_completion_time_and_latency_uses_intended_time() {
 fn merge_adds_totals_and_histograms() {
     let from = Instant::now();
     let (mut a, mut b) = (Recorder::new(from, 300 * MS), Recorder::new(from, 300 * MS));
-    a.ended(from, MS, 1, 1);
-    a.took(from, MS);
-    b.ended(from + 150 * MS, 3 * MS, 2, 2);
-    b.took(from, 3 * MS);
+    a.record_completion(from, MS, 1, 1);
+    a.record_latency(from, MS);
+    b.record_completion(from + 150 * MS, 3 * MS, 2, 2);
+    b.record_latency(from, 3 * MS);
     a.merge(&b);
     assert_eq!(a.totals(), Totals { requests: 2, records: 3, bytes: 3 });
     let latency = Latency::of(a.latency());
@@ -44,7 +44,7 @@ fn merge_adds_totals_and_histograms() {
 fn series_includes_trailing_empty_slots() {
     let from = Instant::now();
     let mut recorder = Recorder::new(from, 1000 * MS);
-    recorder.ended(from, MS, 1, 1);
+    recorder.record_completion(from, MS, 1, 1);
     assert_eq!(recorder.series().iter().map(|slot| slot.requests).collect::<Vec<_>>(), [1, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
 }
 
@@ -53,10 +53,10 @@ fn slots_grow_with_a_run_that_has_no_planned_end() {
     let from = Instant::now();
     let (mut long, mut short) = (Recorder::open_ended(from), Recorder::open_ended(from));
     for n in 0..1000 {
-        long.ended(from + 100 * n * MS, MS, 1, 1);
+        long.record_completion(from + 100 * n * MS, MS, 1, 1);
     }
     for n in 0..100 {
-        short.ended(from + 100 * n * MS, MS, 1, 1);
+        short.record_completion(from + 100 * n * MS, MS, 1, 1);
     }
     short.merge(&long);
     let series = short.series();
@@ -70,7 +70,7 @@ fn slots_grow_with_a_run_that_has_no_planned_end() {
 fn latency_above_the_maximum_is_clamped() {
     let from = Instant::now();
     let mut recorder = Recorder::new(from, 300 * MS);
-    recorder.took(from, Duration::from_secs(100_000));
+    recorder.record_latency(from, Duration::from_secs(100_000));
     assert_eq!(recorder.latency().len(), 1);
     assert!(recorder.latency().max() >= LATENCY_NS_MAX);
 }

@@ -5,7 +5,7 @@
 use crate::{
     cluster::timeline::Timeline,
     crash::{
-        ledger::{Fate, Promise, Read, key, time_ms, value},
+        ledger::{SendOutcome, Guarantee, Read, key, time_ms, value},
         work::Shared,
     },
     measure::{latencies, record},
@@ -26,11 +26,11 @@ use tokio::{
 /// The topic that is written to.
 pub(super) const TOPIC: &str = "moves";
 /// The delivery guarantees of all producers.
-const PROMISE: Promise = Promise { durable: true, once: true };
+const GUARANTEE: Guarantee = Guarantee { durable: true, idempotent: true };
 /// Writer delay above which latency counts from the scheduled time.
 const LATE: Duration = Duration::from_millis(5);
 /// Stalls longer than this are recorded in the timeline.
-const PAUSE_TOLD: Duration = Duration::from_millis(25);
+const PAUSE_LOG_THRESHOLD: Duration = Duration::from_millis(25);
 /// Maximum unacknowledged records per writer; more than it sends while the cluster recovers.
 const UNACKED_MAX: usize = 100_000;
 /// Records in flight per writer while the partitions are preloaded.
@@ -44,14 +44,14 @@ pub(super) struct Measured {
     /// The longest stall of any partition.
     pub(super) pause: Duration,
     /// The partition with the longest stall.
-    pub(super) paused: usize,
+    pub(super) paused_partition: usize,
     /// Records that the reader got.
     pub(super) read: u64,
 }
 
 impl Default for Measured {
     fn default() -> Self {
-        Self { latency: latencies(), failed: 0, pause: Duration::ZERO, paused: 0, read: 0 }
+        Self { latency: latencies(), failed: 0, pause: Duration::ZERO, paused_partition: 0, read: 0 }
     }
 }
 
@@ -61,19 +61,19 @@ impl Measured {
         self.latency.add(&later.latency).expect("histograms of the same bounds");
         self.failed += later.failed;
         self.read += later.read;
-        self.paused(later.pause, later.paused);
+        self.record_pause(later.pause, later.paused_partition);
     }
 
-    fn paused(&mut self, pause: Duration, partition: usize) {
+    fn record_pause(&mut self, pause: Duration, partition: usize) {
         if pause > self.pause {
-            (self.pause, self.paused) = (pause, partition);
+            (self.pause, self.paused_partition) = (pause, partition);
         }
     }
 }
 
 /// State shared by the writers, the reader and the test driver.
 #[derive(Clone)]
-pub(super) struct Watch {
+pub(super) struct Monitor {
     pub(super) shared: Shared,
     timeline: Arc<Timeline>,
     measured: Arc<Mutex<Measured>>,
@@ -81,7 +81,7 @@ pub(super) struct Watch {
     failures: Arc<Mutex<Vec<String>>>,
 }
 
-impl Watch {
+impl Monitor {
     pub(super) fn new(timeline: Arc<Timeline>) -> Self {
         Self { shared: Shared::default(), timeline, measured: Arc::default(), failures: Arc::default() }
     }
@@ -111,8 +111,8 @@ impl Watch {
 
 /// The running writers and reader, stopped on drop or by [`Load::end`].
 pub(super) struct Load {
-    watch: Watch,
-    going: watch::Sender<bool>,
+    monitor: Monitor,
+    running_tx: watch::Sender<bool>,
     writers: JoinSet<Result<()>>,
 }
 
@@ -122,7 +122,7 @@ struct Writer {
     number: u32,
     partition: u32,
     label: String,
-    watch: Watch,
+    monitor: Monitor,
 }
 
 impl Load {
@@ -133,18 +133,18 @@ impl Load {
         producers: usize,
         rate: usize,
         fill_bytes: u64,
-        watch: &Watch,
+        monitor: &Monitor,
     ) -> Result<Self> {
         let mut shared = Vec::new();
         for number in 0..producers.min(partitions) {
             let client = Client::builder().bootstrap(servers).client_id(format!("producer-{number}")).connect().await?;
             shared.push(client.producer().acks(Acks::All).build().await?);
         }
-        let (going, goes) = watch::channel(true);
+        let (running_tx, running) = watch::channel(true);
         let writer = |partition: usize| {
             let number = partition % shared.len();
-            let label = watch.shared.ledger().label(TOPIC, partition as u32);
-            Writer { producer: shared[number].clone(), number: number as u32, partition: partition as u32, label, watch: watch.clone() }
+            let label = monitor.shared.ledger().label(TOPIC, partition as u32);
+            Writer { producer: shared[number].clone(), number: number as u32, partition: partition as u32, label, monitor: monitor.clone() }
         };
         let mut filling = JoinSet::new();
         for partition in 0..partitions {
@@ -153,20 +153,20 @@ impl Load {
         while let Some(filled) = filling.join_next().await {
             filled.context("a writer")??;
         }
-        watch.take();
+        monitor.take();
         let mut writers = JoinSet::new();
         let every = Duration::from_secs_f64(partitions as f64 / rate as f64);
         let began = At::now();
         for partition in 0..partitions {
             let first = began + every.mul_f64(partition as f64 / partitions as f64);
-            writers.spawn(writer(partition).write(first, every, goes.clone()));
+            writers.spawn(writer(partition).write(first, every, running.clone()));
         }
-        writers.spawn(follow(servers.to_owned(), watch.clone(), goes));
-        Ok(Self { watch: watch.clone(), going, writers })
+        writers.spawn(tail_topic(servers.to_owned(), monitor.clone(), running));
+        Ok(Self { monitor: monitor.clone(), running_tx, writers })
     }
 
     /// Fails if a writer has ended.
-    pub(super) fn look(&mut self) -> Result<()> {
+    pub(super) fn check_running(&mut self) -> Result<()> {
         match self.writers.try_join_next() {
             None => Ok(()),
             Some(ended) => {
@@ -178,11 +178,11 @@ impl Load {
 
     /// Stops the load and waits for all outstanding sends.
     pub(super) async fn end(mut self) -> Result<()> {
-        self.going.send_replace(false);
+        self.running_tx.send_replace(false);
         while let Some(ended) = self.writers.join_next().await {
             ended.context("a writer")??;
         }
-        let failures = self.watch.failures();
+        let failures = self.monitor.failures();
         if failures.is_empty() { Ok(()) } else { bail!("requests failed:\n  {}", failures.join("\n  ")) }
     }
 }
@@ -191,7 +191,7 @@ type Sent = (Instant, crate::crash::ledger::Id, Delivery);
 
 impl Writer {
     async fn send(&self) -> Result<(crate::crash::ledger::Id, Delivery, u64)> {
-        let id = self.watch.shared.ledger().sending(&self.label, self.number, PROMISE);
+        let id = self.monitor.shared.ledger().sending(&self.label, self.number, GUARANTEE);
         let (key, value) = (key(id), value(&self.label, id));
         let record = ProducerRecord::to(TOPIC).partition(self.partition).timestamp_ms(time_ms(id)).value(&value);
         let record = if let Some(key) = &key { record.key(key) } else { record };
@@ -208,14 +208,14 @@ impl Writer {
                 sent.push((id, delivery));
             }
             for (id, delivery) in sent {
-                self.decide(id, delivery).await;
+                self.record_outcome(id, delivery).await;
             }
         }
         Ok(())
     }
 
     /// Sends at a fixed rate until stopped, then waits for outstanding sends.
-    async fn write(self, first: At, every: Duration, mut goes: watch::Receiver<bool>) -> Result<()> {
+    async fn write(self, first: At, every: Duration, mut running: watch::Receiver<bool>) -> Result<()> {
         let (sent, acks) = mpsc::channel::<Sent>(UNACKED_MAX);
         let sending = async {
             // Dropping the sender at the end of this block stops the ack receiver.
@@ -224,50 +224,50 @@ impl Writer {
             loop {
                 tokio::select! {
                     () = sleep_until(due) => {}
-                    _ = goes.wait_for(|goes| !goes) => return anyhow::Ok(()),
+                    _ = running.wait_for(|running| !running) => return anyhow::Ok(()),
                 }
                 let now = Instant::now();
-                let counts = if now > due.into_std() + LATE { due.into_std() } else { now };
+                let started = if now > due.into_std() + LATE { due.into_std() } else { now };
                 let (id, delivery, _) = self.send().await?;
-                sent.send((counts, id, delivery)).await.context("the ack receiver has stopped")?;
+                sent.send((started, id, delivery)).await.context("the ack receiver has stopped")?;
                 due += every;
             }
         };
-        tokio::try_join!(sending, self.listen(acks)).map(drop)
+        tokio::try_join!(sending, self.receive_acks(acks)).map(drop)
     }
 
     /// Waits for acks, which come in order.
-    async fn listen(&self, mut acks: mpsc::Receiver<Sent>) -> Result<()> {
+    async fn receive_acks(&self, mut acks: mpsc::Receiver<Sent>) -> Result<()> {
         let mut last = Instant::now();
         while let Some((sent, id, delivery)) = acks.recv().await {
-            self.decide(id, delivery).await;
+            self.record_outcome(id, delivery).await;
             let now = Instant::now();
             let pause = now.saturating_duration_since(last.max(sent));
-            if pause > PAUSE_TOLD {
-                self.watch.timeline.say(&format!("partition {} stalled for {pause:.1?}", self.partition))?;
+            if pause > PAUSE_LOG_THRESHOLD {
+                self.monitor.timeline.record(&format!("partition {} stalled for {pause:.1?}", self.partition))?;
             }
-            let mut measured = self.watch.measured();
+            let mut measured = self.monitor.measured();
             record(&mut measured.latency, now - sent);
-            measured.paused(pause, self.partition as usize);
+            measured.record_pause(pause, self.partition as usize);
             last = now;
         }
         Ok(())
     }
 
-    async fn decide(&self, id: crate::crash::ledger::Id, delivery: Delivery) {
-        let fate = match delivery.await {
-            Ok(delivered) => Fate::Acked(delivered.offset),
+    async fn record_outcome(&self, id: crate::crash::ledger::Id, delivery: Delivery) {
+        let outcome = match delivery.await {
+            Ok(delivered) => SendOutcome::Acked(delivered.offset),
             Err(error) => {
-                self.watch.failed(format!("{}: {id}: {error}", self.label));
-                if error.effect() == Effect::None { Fate::Refused } else { Fate::Unknown }
+                self.monitor.failed(format!("{}: {id}: {error}", self.label));
+                if error.effect() == Effect::None { SendOutcome::Refused } else { SendOutcome::Unknown }
             }
         };
-        self.watch.shared.ledger().decided(&self.label, id, fate);
+        self.monitor.shared.ledger().record_outcome(&self.label, id, outcome);
     }
 }
 
 /// Tails all partitions and checks for offset gaps until stopped.
-async fn follow(servers: String, watch: Watch, mut goes: watch::Receiver<bool>) -> Result<()> {
+async fn tail_topic(servers: String, monitor: Monitor, mut running: watch::Receiver<bool>) -> Result<()> {
     let client = Client::builder().bootstrap(&servers).client_id("reader").connect().await?;
     let consumer = client.consumer().topics([TOPIC]).start(Position::Latest).offset_reset(OffsetReset::Earliest);
     let mut consumer = consumer.build().await.context("creating a consumer")?;
@@ -275,22 +275,22 @@ async fn follow(servers: String, watch: Watch, mut goes: watch::Receiver<bool>) 
     loop {
         let record = tokio::select! {
             record = consumer.next() => record.context("the consumer stream ended unexpectedly")?,
-            _ = goes.wait_for(|goes| !goes) => return Ok(()),
+            _ = running.wait_for(|running| !running) => return Ok(()),
         };
         let record = match record {
             Ok(record) => record,
             Err(error) => {
-                watch.failed(format!("the reader: {error}"));
+                monitor.failed(format!("the reader: {error}"));
                 continue;
             }
         };
-        watch.measured().read += 1;
-        let mut ledger = watch.shared.ledger();
+        monitor.measured().read += 1;
+        let mut ledger = monitor.shared.ledger();
         let label = ledger.label(TOPIC, record.partition);
         if let Some(due) = next.insert(record.partition, record.offset() + 1) {
-            ledger.reads_on(&label, due, record.offset());
+            ledger.check_next_offset(&label, due, record.offset());
         }
         let (key, value) = (record.key().map(|key| &**key), record.value().map(|value| &**value));
-        ledger.seen(&label, &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value });
+        ledger.record_read(&label, &Read { offset: record.offset(), time_ms: record.timestamp_ms(), key, value });
     }
 }

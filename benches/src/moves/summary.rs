@@ -3,9 +3,9 @@
 use super::load::Measured;
 use crate::{
     args::MovesArgs,
-    chaos::replicas::Compared,
-    crash::ledger::{Ledger, Sums},
-    units::{show_bytes, show_count, show_ns, three},
+    chaos::replicas::CompareStats,
+    crash::ledger::{Ledger, Totals},
+    units::{show_bytes, show_count, show_ns, show_number},
 };
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
@@ -19,7 +19,7 @@ const P99_RATIO_MAX: f64 = 3.0;
 /// The target that applies to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Wanted {
+pub(super) enum Target {
     /// No target: the row is the baseline or is covered by another benchmark.
     Nothing,
     /// No pause above [`PAUSE_MAX`].
@@ -32,7 +32,7 @@ pub(super) enum Wanted {
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Row {
     name: String,
-    wanted: Wanted,
+    wanted: Target,
     records: u64,
     failed: u64,
     read: u64,
@@ -51,7 +51,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn of(name: &str, wanted: Wanted, took: Duration, cpu_s: f64, measured: &Measured) -> Self {
+    pub(super) fn of(name: &str, wanted: Target, took: Duration, cpu_s: f64, measured: &Measured) -> Self {
         let at = |share| measured.latency.value_at_quantile(share);
         Self {
             name: name.to_owned(),
@@ -64,7 +64,7 @@ impl Row {
             max_ns: measured.latency.max(),
             p99_ratio: 1.0,
             pause_ns: measured.pause.as_nanos().try_into().unwrap_or(u64::MAX),
-            paused_partition: measured.paused,
+            paused_partition: measured.paused_partition,
             took_s: took.as_secs_f64(),
             cpus: cpu_s / took.as_secs_f64().max(1e-9),
             is_met: true,
@@ -75,9 +75,9 @@ impl Row {
     pub(super) fn line(&self) -> String {
         let ns = |ns: u64| show_ns(ns as f64);
         let verdict = match self.wanted {
-            Wanted::Nothing => String::new(),
-            Wanted::NoPause => format!("no pause above {PAUSE_MAX:?}: {}", met(self.is_met)),
-            Wanted::Even => format!("p99 below {P99_RATIO_MAX} times: {}", met(self.is_met)),
+            Target::Nothing => String::new(),
+            Target::NoPause => format!("no pause above {PAUSE_MAX:?}: {}", met(self.is_met)),
+            Target::Even => format!("p99 below {P99_RATIO_MAX} times: {}", met(self.is_met)),
         };
         format!(
             "{:<18} {:>8} {:>6} {:>9} {:>9} {:>9} {:>6} {:>9} {:>7} {:>5}  {verdict}",
@@ -87,23 +87,23 @@ impl Row {
             ns(self.p50_ns),
             ns(self.p99_ns),
             ns(self.max_ns),
-            three(self.p99_ratio),
+            show_number(self.p99_ratio),
             ns(self.pause_ns),
             format!("{:.1} s", self.took_s),
-            three(self.cpus),
+            show_number(self.cpus),
         )
         .trim_end()
         .to_owned()
     }
 
-    fn judge(&mut self, quiet_p99_ns: u64) {
-        self.p99_ratio = self.p99_ns as f64 / quiet_p99_ns.max(1) as f64;
-        let is_even = match self.wanted {
-            Wanted::Nothing => true,
-            Wanted::NoPause => self.pause_ns <= PAUSE_MAX.as_nanos() as u64,
-            Wanted::Even => self.p99_ratio < P99_RATIO_MAX,
+    fn evaluate(&mut self, baseline_p99_ns: u64) {
+        self.p99_ratio = self.p99_ns as f64 / baseline_p99_ns.max(1) as f64;
+        let within_target = match self.wanted {
+            Target::Nothing => true,
+            Target::NoPause => self.pause_ns <= PAUSE_MAX.as_nanos() as u64,
+            Target::Even => self.p99_ratio < P99_RATIO_MAX,
         };
-        self.is_met = is_even && self.failed == 0;
+        self.is_met = within_target && self.failed == 0;
     }
 }
 
@@ -119,7 +119,7 @@ pub(super) struct Summary {
     load_bytes: u64,
     rows: Vec<Row>,
     #[serde(flatten)]
-    sums: Sums,
+    sums: Totals,
     replicas_compared: u64,
     bytes_compared: u64,
     /// Number of differences between acknowledged and stored data.
@@ -134,7 +134,7 @@ impl Summary {
             rate: args.rate,
             load_bytes: args.load_bytes,
             rows: Vec::new(),
-            sums: Sums::default(),
+            sums: Totals::default(),
             replicas_compared: 0,
             bytes_compared: 0,
             differences: 0,
@@ -144,30 +144,30 @@ impl Summary {
 
     /// Evaluates a row against the first one, which is the baseline, then adds and returns it.
     pub(super) fn add(&mut self, mut row: Row) -> &Row {
-        let quiet = self.rows.first().map_or(row.p99_ns, |quiet| quiet.p99_ns);
-        row.judge(quiet);
+        let baseline = self.rows.first().map_or(row.p99_ns, |baseline| baseline.p99_ns);
+        row.evaluate(baseline);
         let at = self.rows.len();
         self.rows.push(row);
         &self.rows[at]
     }
 
-    pub(super) fn checked(&mut self, ledger: &Ledger, compared: &Compared) {
+    pub(super) fn checked(&mut self, ledger: &Ledger, compared: &CompareStats) {
         self.sums.add(ledger.sums);
         (self.replicas_compared, self.bytes_compared) = (compared.replicas, compared.bytes);
-        (self.differences, self.differ) = (ledger.wrong.count, ledger.wrong.listed.clone());
+        (self.differences, self.differ) = (ledger.violations.count, ledger.violations.listed.clone());
     }
 
     /// Returns the number of failed requests plus differences.
-    pub(super) fn wrong(&self) -> u64 {
+    pub(super) fn error_count(&self) -> u64 {
         self.differences + self.rows.iter().map(|row| row.failed).sum::<u64>()
     }
 
     /// Fails if data was lost or a request failed.
     pub(super) fn verdict(&self) -> Result<()> {
-        if self.wrong() == 0 {
+        if self.error_count() == 0 {
             return Ok(());
         }
-        bail!("{} requests failed, {} differences:\n  {}", self.wrong() - self.differences, self.differences, self.differ.join("\n  "))
+        bail!("{} requests failed, {} differences:\n  {}", self.error_count() - self.differences, self.differences, self.differ.join("\n  "))
     }
 
     /// Prints the report to standard output.

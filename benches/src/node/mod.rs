@@ -147,11 +147,11 @@ pub(crate) struct Launch {
 impl Launch {
     /// Waits until the server is ready.
     pub(crate) async fn ready(mut self) -> Result<Node> {
-        let said = timeout(START_TIMEOUT, self.lines.next_line()).await;
+        let first_line = timeout(START_TIMEOUT, self.lines.next_line()).await;
         let took = self.began.elapsed();
-        let why = match said {
+        let why = match first_line {
             Ok(Ok(Some(line))) => match serde_json::from_str::<Ready>(&line) {
-                Ok(Ready { node_id }) => return Ok(Node { process: self.process, id: node_id, _lines: self.lines, took }),
+                Ok(Ready { node_id }) => return Ok(Node { process: self.process, id: node_id, _lines: self.lines, startup_time: took }),
                 Err(_) => format!("unexpected output: {line}"),
             },
             Ok(Ok(None)) => "the process exited".to_owned(),
@@ -183,7 +183,7 @@ pub(crate) struct Node {
     /// Kept open so that the server's writes to stdout do not fail.
     _lines: Lines<BufReader<ChildStdout>>,
     /// Time from spawn until the server was ready.
-    pub(crate) took: Duration,
+    pub(crate) startup_time: Duration,
 }
 
 impl Node {
@@ -215,8 +215,8 @@ impl Node {
     }
 
     /// Returns a description of the exit status if the server has exited.
-    pub(crate) fn ended(&mut self) -> Option<String> {
-        match self.process.ended() {
+    pub(crate) fn exit_status(&mut self) -> Option<String> {
+        match self.process.exit_status() {
             Ok(None) => None,
             Ok(Some(status)) => Some(status.to_string()),
             Err(error) => Some(error.to_string()),
@@ -226,10 +226,10 @@ impl Node {
 
 /// Returns the first of `count` consecutive ports that are currently free.
 pub(crate) fn free_ports(count: u16) -> Result<u16> {
-    let mut dice = SmallRng::from_os_rng();
+    let mut rng = SmallRng::from_os_rng();
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     for _ in 0..200 {
-        let first = dice.random_range(PORTS.start..PORTS.end - count);
+        let first = rng.random_range(PORTS.start..PORTS.end - count);
         if (first..first + count).all(is_free) {
             return Ok(first);
         }
@@ -277,8 +277,8 @@ impl Drop for Scratch {
 /// Waits for SIGINT, SIGTERM or SIGHUP and returns a description of the signal.
 pub(crate) async fn interrupted() -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
-    let hear = |kind| signal(kind).ok();
-    let (mut int, mut term, mut hup) = (hear(SignalKind::interrupt()), hear(SignalKind::terminate()), hear(SignalKind::hangup()));
+    let listen_for = |kind| signal(kind).ok();
+    let (mut int, mut term, mut hup) = (listen_for(SignalKind::interrupt()), listen_for(SignalKind::terminate()), listen_for(SignalKind::hangup()));
     async fn one(signal: &mut Option<tokio::signal::unix::Signal>) {
         match signal {
             Some(signal) => drop(signal.recv().await),

@@ -8,9 +8,9 @@ fn sleeper() -> Process {
 
 #[tokio::test]
 async fn thread_states_are_listed() {
-    let told = sleeper().threads();
-    let words: Vec<&str> = told.split(" ").collect();
-    assert!(words.len() >= 2 && words[1].len() == 1 && words[1] != "?", "{told}");
+    let threads = sleeper().threads();
+    let words: Vec<&str> = threads.split(" ").collect();
+    assert!(words.len() >= 2 && words[1].len() == 1 && words[1] != "?", "{threads}");
 }
 
 #[tokio::test]

@@ -2,11 +2,11 @@
 
 use super::{
     svg::{Axis, Line, escape, plot},
-    table::{shown, wanted},
+    table::{show_result, show_target},
 };
 use crate::{
     limit::Limit,
-    results::{Results, Row, Run, Value, compared::Compared},
+    results::{Results, Row, Run, Value, compared::Comparison},
     units::{show_bytes, show_count, show_ns, show_rate},
 };
 use std::{collections::BTreeMap, fmt::Write};
@@ -66,14 +66,14 @@ fn suite(rows: &[Row]) -> String {
     let cells = |row: &Row| {
         let side = |value: Option<Value>| value.map_or_else(String::new, |v| escape(&v.show()));
         let class = if row.verdict() == "no" { "no" } else { "yes" };
-        let turns: Vec<String> = row.turns.iter().map(|turn| shown(turn.result)).collect();
+        let turns: Vec<String> = row.turns.iter().map(|turn| show_result(turn.result)).collect();
         let notes: String = row.notes.iter().map(|note| format!("<br>{}", escape(note))).collect();
         vec![
             format!("<b>{}</b> {}<br><small>against {}{notes}</small>", escape(&row.name), escape(&row.what), escape(&row.against)),
             side(row.side(|turn| turn.ours)),
             side(row.side(|turn| turn.other)),
-            format!("{}<br><small>{}: {}</small>", shown(row.result()), escape(&row.how), turns.join(", ")),
-            escape(&wanted(row)),
+            format!("{}<br><small>{}: {}</small>", show_result(row.result()), escape(&row.how), turns.join(", ")),
+            escape(&show_target(row)),
             format!("{:.0} %", row.core * 100.0),
             format!("<span class=\"{class}\">{}</span>", row.verdict()),
         ]
@@ -124,7 +124,7 @@ fn latencies(runs: &[&Run]) -> String {
     let mut lines = Vec::new();
     for run in runs.iter().filter(|run| run.latency.count > 0) {
         lines.push(curve(run.name.clone(), &run.latency));
-        lines.extend(run.end_to_end.as_ref().map(|way| curve(format!("{}: end to end", run.name), way)));
+        lines.extend(run.end_to_end.as_ref().map(|latency| curve(format!("{}: end to end", run.name), latency)));
     }
     let x = Axis { label: "percentile", log: true, show: &percentile };
     titled("Latency from the intended send time", &plot(&x, &Axis { label: "latency", log: true, show: &NS }, &lines))
@@ -183,7 +183,7 @@ fn limits(limits: &[Limit]) -> String {
     table(&["raw io_uring on the same disk", "ops/s", "throughput", "p50", "p99", "max"], &rows)
 }
 
-fn comparison(compared: &Compared) -> String {
+fn comparison(compared: &Comparison) -> String {
     let table_of = compared.table();
     let (heads, rows) = table_of.split_first().map_or((&[][..], &[][..]), |(heads, rows)| (heads.as_slice(), rows));
     let heads: Vec<&str> = heads.iter().map(String::as_str).collect();

@@ -2,8 +2,8 @@
 
 use crate::{
     limit::{Figure, Limit},
-    results::{Results, Row, Run, Wanted, compared::Compared},
-    units::{show_count, show_ns, show_rate, three},
+    results::{Results, Row, Run, Target, compared::Comparison},
+    units::{show_count, show_ns, show_rate, show_number},
 };
 use std::fmt::Write;
 
@@ -27,18 +27,18 @@ pub(crate) fn columns(rows: &[Vec<String>]) -> String {
 
 /// Formats a row's target.
 #[must_use]
-pub fn wanted(row: &Row) -> String {
+pub fn show_target(row: &Row) -> String {
     let core = if row.core_counts { " or a full core" } else { "" };
     match row.wanted {
-        Wanted::AtLeast(bound) => format!("≥ {}{core}", shown(bound)),
-        Wanted::AtMost(bound) => format!("≤ {}{core}", shown(bound)),
+        Target::AtLeast(bound) => format!("≥ {}{core}", show_result(bound)),
+        Target::AtMost(bound) => format!("≤ {}{core}", show_result(bound)),
     }
 }
 
 /// Formats a result: to three digits below 1,000, otherwise as a count.
 #[must_use]
-pub fn shown(value: f64) -> String {
-    if value.abs() >= 1000.0 { show_count(value) } else { three(value) }
+pub fn show_result(value: f64) -> String {
+    if value.abs() >= 1000.0 { show_count(value) } else { show_number(value) }
 }
 
 /// Formats a row as one line.
@@ -48,8 +48,8 @@ pub fn row_line(row: &Row) -> String {
         "{:12} {}: {} (wanted {}), core {:.0} %: {}",
         row.name,
         row.how,
-        shown(row.result()),
-        wanted(row),
+        show_result(row.result()),
+        show_target(row),
         row.core * 100.0,
         row.verdict()
     )
@@ -64,8 +64,8 @@ fn suite(rows: &[Row]) -> String {
             row.name.clone(),
             side(row.side(|turn| turn.ours)),
             side(row.side(|turn| turn.other)),
-            shown(row.result()),
-            wanted(row),
+            show_result(row.result()),
+            show_target(row),
             format!("{:.0} %", row.core * 100.0),
             row.verdict().into(),
         ]);
@@ -73,7 +73,7 @@ fn suite(rows: &[Row]) -> String {
     let mut out = columns(&table);
     out.push('\n');
     for row in rows {
-        let turns: Vec<String> = row.turns.iter().map(|turn| shown(turn.result)).collect();
+        let turns: Vec<String> = row.turns.iter().map(|turn| show_result(turn.result)).collect();
         let _ = writeln!(out, "{}: {}; against {}. {} = {}", row.name, row.what, row.against, row.how, turns.join(", "));
         for note in &row.notes {
             let _ = writeln!(out, "  {note}");
@@ -101,9 +101,9 @@ fn runs(runs: &[Run]) -> String {
             cpu.unwrap_or_default(),
             flushes.unwrap_or_default(),
         ]);
-        if let Some(way) = &run.end_to_end {
-            let name = format!("  end to end ({})", show_count(way.count as f64));
-            let times = [way.p50_ns, way.p99_ns, way.p999_ns, way.max_ns].map(|ns| show_ns(ns as f64));
+        if let Some(latency) = &run.end_to_end {
+            let name = format!("  end to end ({})", show_count(latency.count as f64));
+            let times = [latency.p50_ns, latency.p99_ns, latency.p999_ns, latency.max_ns].map(|ns| show_ns(ns as f64));
             table.push([vec![name, String::new(), String::new(), String::new()], times.to_vec()].concat());
         }
     }
@@ -139,7 +139,7 @@ fn limits(limits: &[Limit]) -> String {
     columns(&table)
 }
 
-fn comparison(compared: &Compared) -> String {
+fn comparison(compared: &Comparison) -> String {
     let mut out = String::new();
     for (name, value) in &compared.on {
         let _ = writeln!(out, "{name}: {value}");

@@ -5,8 +5,8 @@ use super::{
 use crate::{
     measure::{Latency, Recorder, Totals},
     results::{
-        Results, Row, Run, Turn, Value, Wanted,
-        compared::{self, Compared},
+        Results, Row, Run, Turn, Value, Target,
+        compared::{self, Comparison},
     },
 };
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ fn run(name: &str, offered: Option<f64>) -> Run {
     let mut recorder = Recorder::new(from, Duration::from_secs(2));
     for n in 1..=2000_u32 {
         let took = Duration::from_micros(u64::from(100 + n % 97 + n / 1900 * n));
-        recorder.ended(from + n * Duration::from_micros(900), took, 1, 1000);
-        recorder.took(from + n * Duration::from_micros(900), took);
+        recorder.record_completion(from + n * Duration::from_micros(900), took, 1, 1000);
+        recorder.record_latency(from + n * Duration::from_micros(900), took);
     }
     Run {
         name: name.into(),
@@ -38,7 +38,7 @@ fn row(result: f64, core: f64) -> Row {
         what: "16 KiB & more".into(),
         against: "the disk".into(),
         how: "ours / limit".into(),
-        wanted: Wanted::AtLeast(0.8),
+        wanted: Target::AtLeast(0.8),
         turns: vec![turn(result), turn(result / 2.0), turn(result * 2.0)],
         core,
         core_counts: true,
@@ -56,7 +56,7 @@ fn verdict_uses_the_median_and_optionally_core_saturation() {
     assert_eq!(row(0.7, 0.1).verdict(), "no");
     assert_eq!(row(0.7, 0.97).verdict(), "core full");
     assert_eq!(Row { core_counts: false, ..row(0.7, 0.97) }.verdict(), "no");
-    assert_eq!(Row { wanted: Wanted::AtMost(2.0), ..row(1.5, 0.0) }.verdict(), "yes");
+    assert_eq!(Row { wanted: Target::AtMost(2.0), ..row(1.5, 0.0) }.verdict(), "yes");
 }
 
 #[test]
@@ -106,13 +106,13 @@ fn results_survive_json() {
 #[test]
 fn comparison_appears_in_text_and_html() {
     let figure = |value, wanted| compared::Figure { turns: vec![value], wanted };
-    let side = |name: &str| compared::Side { name: name.into(), on: vec![("syncs".into(), "<always>".into())] };
+    let side = |name: &str| compared::SystemInfo { name: name.into(), on: vec![("syncs".into(), "<always>".into())] };
     let row = compared::Row {
         name: "throughput".into(),
         unit: compared::Unit::BytesPerS,
         figures: vec![figure(5e6, None), figure(1e6, Some(10.0))],
     };
-    let compared = Compared {
+    let compared = Comparison {
         on: vec![("partitions".into(), "100".into())],
         systems: vec![side("we"), side("they")],
         rows: vec![row],

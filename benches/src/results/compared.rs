@@ -4,17 +4,17 @@
 
 use crate::{
     measure::median,
-    units::{show_bytes, show_count, show_ns, show_rate, three},
+    units::{show_bytes, show_count, show_ns, show_rate, show_number},
 };
 use serde::{Deserialize, Serialize};
 
 /// The whole comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Compared {
+pub struct Comparison {
     /// Settings common to all systems.
     pub on: Vec<(String, String)>,
     /// The systems, ours first.
-    pub systems: Vec<Side>,
+    pub systems: Vec<SystemInfo>,
     /// One row per metric.
     pub rows: Vec<Row>,
     /// Caveats for interpreting the results.
@@ -23,7 +23,7 @@ pub struct Compared {
 
 /// A system of the comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Side {
+pub struct SystemInfo {
     /// The system's name.
     pub name: String,
     /// Settings specific to this system.
@@ -147,12 +147,12 @@ impl Row {
         let Some((wanted, is_met)) = self.figures.get(system).and_then(|figure| figure.wanted).zip(self.is_met(system)) else {
             return String::new();
         };
-        let bound = if wanted > 1.0 { format!("≥ {}", three(wanted)) } else { format!("> {}", three(wanted)) };
+        let bound = if wanted > 1.0 { format!("≥ {}", show_number(wanted)) } else { format!("> {}", show_number(wanted)) };
         format!("{bound}: {}", if is_met { "met" } else { "missed" })
     }
 }
 
-impl Compared {
+impl Comparison {
     /// Returns the header and the rows of the table.
     #[must_use]
     pub fn table(&self) -> Vec<Vec<String>> {
@@ -168,7 +168,7 @@ impl Compared {
             for system in 0..self.systems.len() {
                 out.push(row.figure(system).map_or_else(String::new, |figure| figure.show(|v| row.unit.show(v))));
                 if system > 0 {
-                    out.push(row.ratio(system).map_or_else(String::new, |ratio| ratio.show(three)));
+                    out.push(row.ratio(system).map_or_else(String::new, |ratio| ratio.show(show_number)));
                     out.push(row.verdict(system));
                 }
             }

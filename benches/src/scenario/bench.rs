@@ -10,7 +10,7 @@ use crate::{
     },
     measure::Latency,
     results::{Results, Run},
-    server::{Look, Placement, Server, ServerSpec, Used, look},
+    server::{ServerSample, Placement, Server, ServerSpec, ServerUsage, sample},
     sys,
     system::{System, Topic, native::Native},
 };
@@ -62,7 +62,7 @@ pub(super) struct Bench {
     pub(super) results: Results,
     progress: ProgressBar,
     topics: usize,
-    homes: usize,
+    data_dir_number: usize,
 }
 
 /// The sources sampled at the start and end of a window.
@@ -74,19 +74,19 @@ struct Probe {
 }
 
 #[derive(Clone)]
-struct Seen {
+struct Sample {
     at: Instant,
-    server: Option<Look>,
+    server: Option<ServerSample>,
     device: Option<Counters>,
     own_cpu_s: f64,
 }
 
 impl Probe {
-    fn look(&self) -> Result<Seen> {
-        let server = self.server.as_ref().map(|(pid, http, cpus)| look(*pid, *http, cpus)).transpose()?;
-        let own = Process::look(std::process::id()).context("reading the harness's resource usage")?;
+    fn sample(&self) -> Result<Sample> {
+        let server = self.server.as_ref().map(|(pid, http, cpus)| sample(*pid, *http, cpus)).transpose()?;
+        let own = Process::sample(std::process::id()).context("reading the harness's resource usage")?;
         let device = self.device.as_ref().and_then(Device::counters);
-        Ok(Seen { at: Instant::now(), server, device, own_cpu_s: own.cpu.total_s() })
+        Ok(Sample { at: Instant::now(), server, device, own_cpu_s: own.cpu.total_s() })
     }
 }
 
@@ -110,9 +110,9 @@ impl Bench {
                 results,
                 progress: progress.clone(),
                 topics: 0,
-                homes: 0,
+                data_dir_number: 0,
             }
-            .named();
+            .with_system_name();
         }
         Self::spawn(args, progress)
     }
@@ -142,12 +142,12 @@ impl Bench {
             results,
             progress: progress.clone(),
             topics: 0,
-            homes: 0,
+            data_dir_number: 0,
         }
-        .named()
+        .with_system_name()
     }
 
-    fn named(mut self) -> Result<Self> {
+    fn with_system_name(mut self) -> Result<Self> {
         self.results.system = wait(self.system.describe())?;
         Ok(self)
     }
@@ -158,8 +158,8 @@ impl Bench {
         self.progress.set_message("restarting the server");
         server.stop()?;
         if fresh {
-            self.homes += 1;
-            let next = spec.data.with_file_name(format!("data-{}", self.homes));
+            self.data_dir_number += 1;
+            let next = spec.data.with_file_name(format!("data-{}", self.data_dir_number));
             fs::remove_dir_all(&spec.data).with_context(|| format!("removing {}", spec.data.display()))?;
             spec.data = next;
         }
@@ -175,13 +175,13 @@ impl Bench {
     }
 
     /// Sets the progress message.
-    pub(super) fn says(&self, what: impl Into<String>) {
+    pub(super) fn set_status(&self, what: impl Into<String>) {
         self.progress.set_message(what.into());
     }
 
     /// Returns a plan with the given durations on the client CPUs.
     pub(super) fn plan(&self, warm_up: std::time::Duration, duration: std::time::Duration) -> Plan {
-        Plan { warm_up, duration, cpus: self.client_cpus.clone(), humble: false }
+        Plan { warm_up, duration, cpus: self.client_cpus.clone(), low_priority: false }
     }
 
     /// Creates topics with unique names.
@@ -209,23 +209,23 @@ impl Bench {
             server: self.server.as_ref().map(|server| (server.pid(), server.http, server.cpus().to_vec())),
             device: self.dir().and_then(|dir| Device::under(dir).ok().flatten()),
         };
-        let by_itself = work.ends_by_itself();
-        let (seen, looked) = mpsc::channel();
+        let is_finite = work.is_finite();
+        let (samples_tx, sampled) = mpsc::channel();
         let watch = probe.clone();
         let measured = load::run(work, plan, |window| {
             std::thread::spawn(move || {
                 sleep_until(window.from);
-                let before = watch.look();
-                if !by_itself {
+                let before = watch.sample();
+                if !is_finite {
                     sleep_until(window.to);
                 }
                 // The receiver is gone only if the run failed.
-                let _ = seen.send((before, if by_itself { None } else { Some(watch.look()) }));
+                let _ = samples_tx.send((before, if is_finite { None } else { Some(watch.sample()) }));
             });
         })?;
-        let (before, after) = looked.recv().context("the sampling thread exited")?;
-        let (before, after) = (before?, after.unwrap_or_else(|| probe.look())?);
-        Ok(sum_up(name, &measured, plan, by_itself, &before, &after))
+        let (before, after) = sampled.recv().context("the sampling thread exited")?;
+        let (before, after) = (before?, after.unwrap_or_else(|| probe.sample())?);
+        Ok(summarize(name, &measured, plan, is_finite, &before, &after))
     }
 
     /// Stops the server and returns the results.
@@ -238,10 +238,10 @@ impl Bench {
     }
 }
 
-fn sum_up(name: &str, measured: &Measured, plan: &Plan, by_itself: bool, before: &Seen, after: &Seen) -> Run {
-    let seconds = if by_itself { (measured.ended - measured.requests.from()).as_secs_f64() } else { plan.duration.as_secs_f64() };
+fn summarize(name: &str, measured: &Measured, plan: &Plan, is_finite: bool, before: &Sample, after: &Sample) -> Run {
+    let seconds = if is_finite { (measured.ended - measured.requests.from()).as_secs_f64() } else { plan.duration.as_secs_f64() };
     let filled = |histogram: &hdrhistogram::Histogram<u64>| (!histogram.is_empty()).then(|| Latency::of(histogram));
-    let looked = (after.at - before.at).as_secs_f64();
+    let sampled = (after.at - before.at).as_secs_f64();
     Run {
         name: name.to_owned(),
         seconds,
@@ -251,7 +251,7 @@ fn sum_up(name: &str, measured: &Measured, plan: &Plan, by_itself: bool, before:
         late: filled(&measured.late),
         refused: measured.refused,
         series: measured.requests.series(),
-        server: before.server.as_ref().zip(after.server.as_ref()).map(|(before, after)| Used::between(before, after, looked)),
+        server: before.server.as_ref().zip(after.server.as_ref()).map(|(before, after)| ServerUsage::between(before, after, sampled)),
         client_cpu_s: after.own_cpu_s - before.own_cpu_s,
         device: before.device.zip(after.device).map(|(before, after)| after.since(before)),
         ..Run::default()

@@ -7,9 +7,9 @@ mod summary;
 
 use super::{bench::Bench, load::produce_run};
 use crate::{
-    args::{Common, GroupsArgs, Many, ServerArgs},
+    args::{Common, GroupsArgs, GroupsPart, ServerArgs},
     cluster::{Cluster, ClusterSpec, health},
-    load::produce::Pace,
+    load::produce::LoopMode,
     node::{Scratch, interrupted},
     results::Run,
 };
@@ -19,9 +19,9 @@ use std::time::Duration;
 use summary::{Summary, Turn};
 
 /// Time allowed for the cluster to become healthy after startup or topic creation.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(120);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The cluster sizes to measure.
-const SIDES: [usize; 2] = [1, 3];
+const CLUSTER_SIZES: [usize; 2] = [1, 3];
 
 /// Runs the benchmark. The servers are terminated afterwards, even on failure.
 pub(super) fn run(args: &GroupsArgs, common: &Common, progress: &ProgressBar) -> Result<()> {
@@ -41,17 +41,17 @@ async fn parts(args: &GroupsArgs, progress: &ProgressBar) -> Result<Summary> {
     let scratch = Scratch::new(args.dir.as_deref(), "groups", false)?;
     let mut summary = Summary::new(args);
     let wants = |part| args.only.is_empty() || args.only.contains(&part);
-    if wants(Many::Active) {
-        for nodes in SIDES {
+    if wants(GroupsPart::Active) {
+        for nodes in CLUSTER_SIZES {
             let mut cluster = start(args, &scratch, nodes, &format!("active-{nodes}"), progress).await?;
             let (of, addresses, shown) = (args.clone(), cluster.addresses(), progress.clone());
             // The load generator starts its own threads and runtimes.
-            let measured = tokio::task::spawn_blocking(move || in_turns(&of, addresses, &shown)).await;
+            let measured = tokio::task::spawn_blocking(move || run_alternating(&of, addresses, &shown)).await;
             summary.turns.extend(measured.context("joining the measurement thread")??);
             cluster.stop().await?;
         }
     }
-    if wants(Many::Storm) {
+    if wants(GroupsPart::Storm) {
         let mut cluster = start(args, &scratch, 3, "storm", progress).await?;
         summary.storms = storm::storms(args, &mut cluster, progress).await?;
         cluster.stop().await?;
@@ -70,25 +70,25 @@ async fn start(args: &GroupsArgs, scratch: &Scratch, nodes: usize, name: &str, p
         disk_reserve: None,
     };
     let cluster = Cluster::start(&spec, &scratch.path().join(name), None).await?;
-    cluster.whole(WHOLE_TIMEOUT).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     Ok(cluster)
 }
 
 /// Runs the load alternately on few and on many partitions.
-fn in_turns(args: &GroupsArgs, addresses: Vec<String>, progress: &ProgressBar) -> Result<Vec<Turn>> {
+fn run_alternating(args: &GroupsArgs, addresses: Vec<String>, progress: &ProgressBar) -> Result<Vec<Turn>> {
     let server = ServerArgs { spawn: false, dir: None, server_cpus: None, client_cpus: Vec::new(), server_memory: None, program: None };
     let nodes = addresses.len();
     let common = Common { servers: addresses.clone(), json: false, quiet: true };
     let mut bench = Bench::of(&server, &common, progress)?;
     let few = bench.topics(1, args.few)?;
     let many = bench.topics(1, args.active)?;
-    super::bench::wait(health::whole(&addresses, WHOLE_TIMEOUT))?;
+    super::bench::wait(health::wait_healthy(&addresses, HEALTHY_TIMEOUT))?;
     let plan = bench.plan(args.warm_up, args.duration);
     let mut turns = Vec::new();
     for turn in 0..args.turns {
         for (topics, partitions) in [(&few, args.few), (&many, args.active)] {
             let name = format!("turn {} of {}, {nodes} nodes, {partitions} partitions", turn + 1, args.turns);
-            let run: Run = produce_run(&bench, &name, &args.work(), topics, Pace::Closed { in_flight: args.in_flight }, &plan)?;
+            let run: Run = produce_run(&bench, &name, &args.work(), topics, LoopMode::Closed { in_flight: args.in_flight }, &plan)?;
             ensure!(run.refused == 0, "the overloaded server rejected {} batches: use fewer connections", run.refused);
             turns.push(Turn {
                 nodes,

@@ -2,29 +2,29 @@
 
 use super::bench::Bench;
 use crate::{
-    args::{AcksArg, Codec, LoadArgs, PaceArgs, Payload, Rate, WorkArgs},
+    args::{AcksArg, Codec, LoadArgs, RateArgs, Payload, Rate, WorkArgs},
     batches::Shape,
     load::{
-        Both, Plan,
+        EndToEnd, Plan,
         consume::Consume,
-        produce::{Pace, Produce},
+        produce::{LoopMode, Produce},
     },
     results::{Results, Run},
-    system::{Acks, Reading, Topic, native::Native},
+    system::{Acks, ReadMode, Topic, native::Native},
     units::{show_bytes, show_count},
 };
 use anyhow::{Result, bail, ensure};
 use std::time::{Duration, Instant};
 
 /// Read mode of a replay: one pass at background priority.
-const REPLAY: Reading = Reading::Once { background: true };
+const REPLAY: ReadMode = ReadMode::Once { background: true };
 /// Requests in flight per connection while preloading.
 const LOAD_IN_FLIGHT: usize = 8;
 /// Default rate of the mixed scenario, as a fraction of the closed-loop rate.
-const MIXED_SHARE: f64 = 0.3;
+const MIXED_RATE_FRACTION: f64 = 0.3;
 
 /// Returns the producer settings for the report.
-pub(super) fn on(work: &WorkArgs, shape: &Shape, pace: &Pace) -> Vec<(String, String)> {
+pub(super) fn producer_settings(work: &WorkArgs, shape: &Shape, pace: &LoopMode) -> Vec<(String, String)> {
     let acks = match work.acks {
         AcksArg::All => "all: every replica has synced (fdatasync) before the ack",
         AcksArg::Leader => "leader: in memory, not synced",
@@ -35,8 +35,8 @@ pub(super) fn on(work: &WorkArgs, shape: &Shape, pace: &Pace) -> Vec<(String, St
         Payload::Compressible => "one repeated line",
     };
     let loop_of = match pace {
-        Pace::Closed { in_flight } => format!("closed loop, {in_flight} in flight per connection"),
-        Pace::Open { per_s, arrivals } => format!("open loop, {} batches/s, {arrivals:?} arrivals", show_count(*per_s)).to_lowercase(),
+        LoopMode::Closed { in_flight } => format!("closed loop, {in_flight} in flight per connection"),
+        LoopMode::Open { per_s, arrivals } => format!("open loop, {} batches/s, {arrivals:?} arrivals", show_count(*per_s)).to_lowercase(),
     };
     let codec = if work.compression == Codec::None { "none".into() } else { format!("{:?}", work.compression).to_lowercase() };
     let row = |name: &str, value: String| (name.to_owned(), value);
@@ -54,13 +54,13 @@ pub(super) fn on(work: &WorkArgs, shape: &Shape, pace: &Pace) -> Vec<(String, St
 }
 
 /// Builds the producer workload from the command-line options.
-pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: Pace) -> Result<Produce<Native>> {
+pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: LoopMode) -> Result<Produce<Native>> {
     let produce = Produce {
         system: bench.system.clone(),
         topics: topics.to_vec(),
         shape: Shape::of(work)?,
         connections: work.connections,
-        pace,
+        mode: pace,
         acks: match work.acks {
             AcksArg::All => Acks::Synced,
             AcksArg::Leader => Acks::Leader,
@@ -68,14 +68,14 @@ pub(super) fn producers(bench: &Bench, work: &WorkArgs, topics: &[Topic], pace: 
         idempotent: work.idempotent,
         correct_omission: None,
         stamp_since: None,
-        bytes_all: None,
+        bytes_total: None,
     };
     produce.check()?;
     Ok(produce)
 }
 
 /// Builds the consumer workload from the command-line options.
-pub(super) fn consumers(bench: &Bench, work: &WorkArgs, topics: &[Topic], reading: Reading) -> Consume<Native> {
+pub(super) fn consumers(bench: &Bench, work: &WorkArgs, topics: &[Topic], reading: ReadMode) -> Consume<Native> {
     let all = topics.iter().map(|topic| topic.partitions).sum();
     Consume {
         system: bench.system.clone(),
@@ -89,36 +89,36 @@ pub(super) fn consumers(bench: &Bench, work: &WorkArgs, topics: &[Topic], readin
 }
 
 /// One run of producers.
-pub(super) fn produce_run(bench: &Bench, name: &str, work: &WorkArgs, topics: &[Topic], pace: Pace, plan: &Plan) -> Result<Run> {
+pub(super) fn produce_run(bench: &Bench, name: &str, work: &WorkArgs, topics: &[Topic], pace: LoopMode, plan: &Plan) -> Result<Run> {
     run_producers(bench, name, work, producers(bench, work, topics, pace)?, plan)
 }
 
 fn run_producers(bench: &Bench, name: &str, work: &WorkArgs, produce: Produce<Native>, plan: &Plan) -> Result<Run> {
     let mut run = bench.measure(name, &produce, plan)?;
-    run.on = on(work, &produce.shape, &produce.pace);
-    run.offered_per_s = offered(&produce.pace);
+    run.on = producer_settings(work, &produce.shape, &produce.mode);
+    run.offered_per_s = offered(&produce.mode);
     Ok(run)
 }
 
-fn offered(pace: &Pace) -> Option<f64> {
-    if let Pace::Open { per_s, .. } = pace { Some(*per_s) } else { None }
+fn offered(pace: &LoopMode) -> Option<f64> {
+    if let LoopMode::Open { per_s, .. } = pace { Some(*per_s) } else { None }
 }
 
 /// Preloads the topics with `bytes` bytes at full speed.
 pub(super) fn load(bench: &Bench, work: &WorkArgs, topics: &[Topic], bytes: u64) -> Result<Run> {
-    let mut produce = producers(bench, work, topics, Pace::Closed { in_flight: LOAD_IN_FLIGHT })?;
-    produce.bytes_all = Some(bytes);
+    let mut produce = producers(bench, work, topics, LoopMode::Closed { in_flight: LOAD_IN_FLIGHT })?;
+    produce.bytes_total = Some(bytes);
     let name = format!("load {}", show_bytes(bytes));
     let mut run = bench.measure(&name, &produce, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
     ensure!(run.refused == 0, "the server refused {} batches while {} were loaded", run.refused, show_bytes(bytes));
-    run.on = on(work, &produce.shape, &produce.pace);
+    run.on = producer_settings(work, &produce.shape, &produce.mode);
     Ok(run)
 }
 
 /// Returns the name and mode of each step. `of_max` measures the closed-loop rate.
-fn steps(pace: &PaceArgs, in_flight: usize, mut of_max: impl FnMut() -> Result<f64>) -> Result<Vec<(String, Pace)>> {
+fn steps(pace: &RateArgs, in_flight: usize, mut of_max: impl FnMut() -> Result<f64>) -> Result<Vec<(String, LoopMode)>> {
     if pace.rate.is_empty() {
-        return Ok(vec![("closed loop".into(), Pace::Closed { in_flight })]);
+        return Ok(vec![("closed loop".into(), LoopMode::Closed { in_flight })]);
     }
     let mut max = None;
     let mut out = Vec::new();
@@ -133,7 +133,7 @@ fn steps(pace: &PaceArgs, in_flight: usize, mut of_max: impl FnMut() -> Result<f
                 share * max
             }
         };
-        out.push((format!("{}/s", show_count(per_s)), Pace::Open { per_s, arrivals: pace.arrivals }));
+        out.push((format!("{}/s", show_count(per_s)), LoopMode::Open { per_s, arrivals: pace.arrivals }));
     }
     Ok(out)
 }
@@ -142,7 +142,7 @@ pub(super) fn produce(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let plan = bench.plan(args.pace.warm_up, args.pace.duration);
     let mut runs = Vec::new();
-    let closed = Pace::Closed { in_flight: args.work.in_flight };
+    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
     let steps = steps(&args.pace, args.work.in_flight, || {
         let run = produce_run(&bench, "produce, closed loop", &args.work, &topics, closed, &plan)?;
         let max = run.requests_per_s();
@@ -160,14 +160,14 @@ pub(super) fn produce(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
 pub(super) fn consume(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let loaded = load(&bench, &args.work, &topics, args.work.load_bytes)?;
-    let consume = consumers(&bench, &args.work, &topics, Reading::Again { background: false });
+    let consume = consumers(&bench, &args.work, &topics, ReadMode::Repeat { background: false });
     let mut run = bench.measure("consume", &consume, &bench.plan(args.pace.warm_up, args.pace.duration))?;
-    run.on = reading_on(&args.work, consume.connections, "from the start to the end, again and again");
+    run.on = consumer_settings(&args.work, consume.connections, "from the start to the end, again and again");
     finish(bench, args, &topics, vec![loaded, run])
 }
 
 /// Returns the consumer settings for the report.
-pub(super) fn reading_on(work: &WorkArgs, connections: usize, what: &str) -> Vec<(String, String)> {
+pub(super) fn consumer_settings(work: &WorkArgs, connections: usize, what: &str) -> Vec<(String, String)> {
     let row = |name: &str, value: String| (name.to_owned(), value);
     vec![
         row("reading", what.into()),
@@ -181,7 +181,7 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
     let plan = bench.plan(args.pace.warm_up, args.pace.duration);
     let mut runs = Vec::new();
-    let closed = Pace::Closed { in_flight: args.work.in_flight };
+    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
     let steps = steps(&args.pace, args.work.in_flight, || {
         let run = produce_run(&bench, "produce, closed loop", &args.work, &topics, closed, &plan)?;
         let max = run.requests_per_s();
@@ -191,15 +191,15 @@ pub(super) fn end_to_end(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     for (name, pace) in steps {
         let since = Instant::now();
         let mut produce = producers(&bench, &args.work, &topics, pace)?;
-        ensure!(produce.shape.takes_stamps(), "end-to-end latency requires values of at least 8 bytes and no producer compression");
+        ensure!(produce.shape.supports_stamps(), "end-to-end latency requires values of at least 8 bytes and no producer compression");
         produce.stamp_since = Some(since);
-        let mut follow = consumers(&bench, &args.work, &topics, Reading::Follow);
+        let mut follow = consumers(&bench, &args.work, &topics, ReadMode::Tail);
         follow.stamps = Some((produce.shape.clone(), since));
-        let both = Both { producers: produce, followers: follow };
+        let both = EndToEnd { producers: produce, consumers: follow };
         let mut run = bench.measure(&format!("end to end, {name}"), &both, &plan)?;
-        run.on = on(&args.work, &both.producers.shape, &both.producers.pace);
-        run.on.push(("followers".into(), both.followers.connections.to_string()));
-        run.offered_per_s = offered(&both.producers.pace);
+        run.on = producer_settings(&args.work, &both.producers.shape, &both.producers.mode);
+        run.on.push(("followers".into(), both.consumers.connections.to_string()));
+        run.offered_per_s = offered(&both.producers.mode);
         runs.push(run);
     }
     finish(bench, args, &topics, runs)
@@ -218,7 +218,7 @@ pub(super) fn replay(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
 pub(super) fn replay_run(bench: &Bench, work: &WorkArgs, topics: &[Topic], name: &str) -> Result<(Run, usize)> {
     let consume = consumers(bench, work, topics, REPLAY);
     let mut run = bench.measure(name, &consume, &bench.plan(Duration::ZERO, Duration::from_secs(1)))?;
-    run.on = reading_on(work, consume.connections, "everything once, as a replay");
+    run.on = consumer_settings(work, consume.connections, "everything once, as a replay");
     Ok((run, consume.connections))
 }
 
@@ -228,42 +228,42 @@ pub(super) fn mixed(mut bench: Bench, args: &LoadArgs) -> Result<Results> {
     let mut runs = vec![load(&bench, &args.work, &old, args.work.load_bytes)?];
     bench.restart(false)?;
     let plan = bench.plan(args.pace.warm_up, args.pace.duration);
-    let closed = Pace::Closed { in_flight: args.work.in_flight };
+    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
     let pace = match args.pace.rate[..] {
-        [Rate::PerSecond(per_s)] => Pace::Open { per_s, arrivals: args.pace.arrivals },
+        [Rate::PerSecond(per_s)] => LoopMode::Open { per_s, arrivals: args.pace.arrivals },
         [_, _, ..] => bail!("a mixed run takes one rate"),
         [] | [Rate::OfMax(_)] => {
-            let share = if let [Rate::OfMax(share)] = args.pace.rate[..] { share } else { MIXED_SHARE };
+            let share = if let [Rate::OfMax(share)] = args.pace.rate[..] { share } else { MIXED_RATE_FRACTION };
             let run = produce_run(&bench, "produce, closed loop", &args.work, &live, closed, &plan)?;
             let per_s = share * run.requests_per_s();
             runs.push(run);
-            Pace::Open { per_s, arrivals: args.pace.arrivals }
+            LoopMode::Open { per_s, arrivals: args.pace.arrivals }
         }
     };
     runs.push(produce_run(&bench, "produce alone", &args.work, &live, pace, &plan)?);
-    let (with, replay) = beside_replay(&bench, &args.work, (&live, &old), pace, &plan)?;
+    let (with, replay) = produce_with_replay(&bench, &args.work, (&live, &old), pace, &plan)?;
     runs.extend([with, replay]);
     let all: Vec<Topic> = live.into_iter().chain(old).collect();
     finish(bench, args, &all, runs)
 }
 
 /// Runs producers concurrently with a full-speed replay on low-priority threads.
-pub(super) fn beside_replay(
+pub(super) fn produce_with_replay(
     bench: &Bench,
     work: &WorkArgs,
     (live, old): (&[Topic], &[Topic]),
-    pace: Pace,
+    pace: LoopMode,
     plan: &Plan,
 ) -> Result<(Run, Run)> {
-    let mut consume = consumers(bench, work, old, Reading::Again { background: true });
+    let mut consume = consumers(bench, work, old, ReadMode::Repeat { background: true });
     consume.connections = consume.connections.min(4);
     let longer =
-        Plan { warm_up: Duration::ZERO, duration: plan.warm_up + plan.duration + Duration::from_secs(1), humble: true, ..plan.clone() };
+        Plan { warm_up: Duration::ZERO, duration: plan.warm_up + plan.duration + Duration::from_secs(1), low_priority: true, ..plan.clone() };
     std::thread::scope(|scope| {
         let replay = scope.spawn(|| bench.measure("replay beside produce", &consume, &longer));
         let run = produce_run(bench, "produce beside a replay", work, live, pace, plan);
         let mut replay = replay.join().unwrap_or_else(|_| bail!("the thread of the replay panicked"))?;
-        replay.on = reading_on(work, consume.connections, "everything again and again, as a replay");
+        replay.on = consumer_settings(work, consume.connections, "everything again and again, as a replay");
         Ok((run?, replay))
     })
 }

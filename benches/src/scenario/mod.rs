@@ -49,7 +49,7 @@ fn measure(args: &BenchArgs, common: &Common) -> Result<Results> {
         Scenario::EndToEnd(args) => (load::end_to_end(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
         Scenario::Replay(args) => (load::replay(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
         Scenario::Mixed(args) => (load::mixed(Bench::of(&args.server, common, &progress)?, args)?, &args.out),
-        Scenario::Limit(args) => (limit_alone(args, &progress)?, &args.out),
+        Scenario::Limit(args) => (run_limit(args, &progress)?, &args.out),
         Scenario::Suite(args) => (suite::run(args, common, &progress)?, &args.out),
         Scenario::Compare(args) => (compare::run(args, common, &progress)?, &args.out),
         Scenario::Crash(_)
@@ -72,7 +72,7 @@ fn spinner(common: &Common) -> ProgressBar {
     progress
 }
 
-fn limit_alone(args: &LimitArgs, progress: &ProgressBar) -> Result<Results> {
+fn run_limit(args: &LimitArgs, progress: &ProgressBar) -> Result<Results> {
     fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
     let facts = facts(&args.dir);
     let limit = limit::run(&LimitSpec::of(args)?, |what| progress.set_message(what.to_owned()))?;

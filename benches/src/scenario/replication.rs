@@ -8,13 +8,13 @@ use super::{bench::Bench, load::produce_run};
 use crate::{
     args::{Arrivals, Common, ReplicationArgs, ServerArgs},
     cluster::{Cluster, ClusterSpec},
-    load::produce::Pace,
+    load::produce::LoopMode,
     machine::usage::all_busy_s,
     measure::median,
     node::{Scratch, interrupted},
     results::Run,
     system::native::{Native, conn::Conn},
-    units::{show_count, show_ns, show_rate, three},
+    units::{show_count, show_ns, show_rate, show_number},
 };
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::ProgressBar;
@@ -26,7 +26,7 @@ use std::{
 };
 
 /// Time allowed for the cluster to become healthy after startup or topic creation.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Round trips measured.
 const PINGS: usize = 500;
 /// Target: the minimum cluster throughput relative to a single node.
@@ -61,14 +61,14 @@ struct Summary {
     throughput_ratio: f64,
     closed_ack_p50_ratio: f64,
     /// Latency comparisons at equal rates.
-    acks: Vec<Ack>,
+    acks: Vec<AckLatency>,
     throughput_is_met: bool,
     ack_is_met: bool,
 }
 
 /// Comparison of median ack latency at one rate.
 #[derive(Debug, PartialEq, Serialize)]
-struct Ack {
+struct AckLatency {
     share: f64,
     /// CPU utilization during the cluster's runs.
     cpus_busy: f64,
@@ -79,7 +79,7 @@ struct Ack {
     counts: bool,
 }
 
-impl Ack {
+impl AckLatency {
     fn is_met(&self) -> bool {
         self.p50_ratio < self.ratio_max
     }
@@ -91,7 +91,7 @@ pub(super) fn run(args: &ReplicationArgs, common: &Common, progress: &ProgressBa
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("starting the servers")?;
     let done = runtime.block_on(async {
         tokio::select! {
-            done = sides(args, progress) => done,
+            done = measure_both(args, progress) => done,
             why = interrupted() => bail!("{why}"),
         }
     });
@@ -101,7 +101,7 @@ pub(super) fn run(args: &ReplicationArgs, common: &Common, progress: &ProgressBa
     print(&done?, common.json)
 }
 
-async fn sides(args: &ReplicationArgs, progress: &ProgressBar) -> Result<Summary> {
+async fn measure_both(args: &ReplicationArgs, progress: &ProgressBar) -> Result<Summary> {
     let scratch = Scratch::new(args.dir.as_deref(), "replication", false)?;
     let mut clusters = Vec::new();
     for nodes in [1, args.nodes] {
@@ -115,7 +115,7 @@ async fn sides(args: &ReplicationArgs, progress: &ProgressBar) -> Result<Summary
             disk_reserve: None,
         };
         let cluster = Cluster::start(&spec, &scratch.path().join(nodes.to_string()), None).await?;
-        cluster.whole(WHOLE_TIMEOUT).await?;
+        cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
         clusters.push(cluster);
     }
     let round_trip_p50_ns = ping(&clusters[0].addresses()[0]).await?;
@@ -150,7 +150,7 @@ async fn sides(args: &ReplicationArgs, progress: &ProgressBar) -> Result<Summary
     for mut cluster in clusters {
         cluster.stop().await?;
     }
-    Ok(sum_up(args.nodes, round_trip_p50_ns, turns))
+    Ok(summarize(args.nodes, round_trip_p50_ns, turns))
 }
 
 fn measure(
@@ -171,13 +171,13 @@ fn measure(
     let common = Common { servers: addresses.clone(), json: false, quiet: true };
     let mut bench = Bench::of(&server, &common, progress)?;
     let topics = bench.topics(args.work.topics, args.work.partitions)?;
-    super::bench::wait(crate::cluster::health::whole(&addresses, WHOLE_TIMEOUT))?;
+    super::bench::wait(crate::cluster::health::wait_healthy(&addresses, HEALTHY_TIMEOUT))?;
     let plan = bench.plan(args.warm_up, args.duration);
-    let closed = Pace::Closed { in_flight: args.work.in_flight };
-    let pace = rate_per_s.map_or(closed, |per_s| Pace::Open { per_s, arrivals: Arrivals::Poisson });
+    let closed = LoopMode::Closed { in_flight: args.work.in_flight };
+    let mode = rate_per_s.map_or(closed, |per_s| LoopMode::Open { per_s, arrivals: Arrivals::Poisson });
     let count = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     let (began, busy) = (Instant::now(), all_busy_s()?);
-    let run = produce_run(&bench, name, &args.work, &topics, pace, &plan)?;
+    let run = produce_run(&bench, name, &args.work, &topics, mode, &plan)?;
     let cpus_busy = (all_busy_s()? - busy) / began.elapsed().as_secs_f64() / count;
     ensure!(run.refused == 0, "the overloaded server rejected {} batches: use fewer connections", run.refused);
     bench.drop_topics(&topics)?;
@@ -190,13 +190,13 @@ async fn ping(address: &str) -> Result<f64> {
     let mut times = Vec::new();
     for _ in 0..PINGS {
         let began = Instant::now();
-        let _: Done = conn.ask(Kind::Ping, &Ping {}).await?;
+        let _: Done = conn.request(Kind::Ping, &Ping {}).await?;
         times.push(began.elapsed().as_nanos() as f64);
     }
     Ok(median(&times))
 }
 
-fn sum_up(nodes: usize, round_trip_p50_ns: f64, turns: Vec<Turn>) -> Summary {
+fn summarize(nodes: usize, round_trip_p50_ns: f64, turns: Vec<Turn>) -> Summary {
     let side = |of: usize, share: Option<f64>, what: &dyn Fn(&Turn) -> f64| {
         let fits = |turn: &&Turn| turn.nodes == of && turn.share == share;
         median(&turns.iter().filter(fits).map(what).collect::<Vec<_>>())
@@ -206,9 +206,9 @@ fn sum_up(nodes: usize, round_trip_p50_ns: f64, turns: Vec<Turn>) -> Summary {
     let at = |share: f64| {
         let cpus_busy = side(nodes, Some(share), &|turn| turn.cpus_busy);
         let ratio_max = ACK_MAX + round_trip_p50_ns / side(1, Some(share), &ack).max(f64::MIN_POSITIVE);
-        Ack { share, cpus_busy, p50_ratio: ratio(Some(share), &ack), ratio_max, counts: cpus_busy <= BUSY_MAX }
+        AckLatency { share, cpus_busy, p50_ratio: ratio(Some(share), &ack), ratio_max, counts: cpus_busy <= BUSY_MAX }
     };
-    let acks: Vec<Ack> = RATE_SHARES.into_iter().map(at).collect();
+    let acks: Vec<AckLatency> = RATE_SHARES.into_iter().map(at).collect();
     let throughput_ratio = ratio(None, &|turn| turn.bytes_per_s);
     Summary {
         nodes,
@@ -248,18 +248,18 @@ fn text(summary: &Summary) -> String {
     let met = |is_met| if is_met { "met" } else { "not met" };
     out += &format!(
         "throughput  {} of a single node; target at least {THROUGHPUT_MIN}: {}\n",
-        three(summary.throughput_ratio),
+        show_number(summary.throughput_ratio),
         met(summary.throughput_is_met)
     );
     for ack in &summary.acks {
         let verdict = if ack.counts { met(ack.is_met()) } else { "not counted, the CPUs are too busy" };
         out += &format!(
             "ack p50     {} times that of a single node at 1/{:.0} of the maximum rate of {} nodes, CPUs {} busy; target below {}: {verdict}\n",
-            three(ack.p50_ratio),
+            show_number(ack.p50_ratio),
             1.0 / ack.share,
             summary.nodes,
             percent(ack.cpus_busy),
-            three(ack.ratio_max),
+            show_number(ack.ratio_max),
         );
     }
     out += &format!(
@@ -267,7 +267,7 @@ fn text(summary: &Summary) -> String {
         show_ns(summary.round_trip_p50_ns),
         percent(BUSY_MAX),
         met(summary.ack_is_met),
-        three(summary.closed_ack_p50_ratio),
+        show_number(summary.closed_ack_p50_ratio),
     );
     out
 }

@@ -4,15 +4,15 @@
 
 use super::{
     bench::Bench,
-    load::{beside_replay, consumers, load, produce_run, reading_on, replay_run},
+    load::{produce_with_replay, consumers, load, produce_run, consumer_settings, replay_run},
 };
 use crate::{
     args::{AcksArg, Arrivals, Codec, Common, Distribution, Payload, SuiteArgs, WorkArgs},
     limit::{self, Limit, LimitSpec},
-    load::produce::Pace,
+    load::produce::LoopMode,
     measure::median,
-    results::{Results, Row, Run, Turn, Value, Wanted},
-    system::Reading,
+    results::{Results, Row, Run, Turn, Value, Target},
+    system::ReadMode,
 };
 use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
@@ -29,7 +29,7 @@ const RECENT_BYTES: u64 = 256 << 20;
 /// Bytes written before each row, so that the measured server reuses journal files and memory instead of allocating them.
 const PRIME_BYTES: u64 = 768 << 20;
 /// Pause between the steps of a row, for background work to finish.
-const REST: Duration = Duration::from_millis(300);
+const COOLDOWN: Duration = Duration::from_millis(300);
 
 type Runner = fn(&mut Suite<'_>) -> Result<Row>;
 
@@ -40,7 +40,7 @@ const ROWS: [(&str, Runner); 10] = [
     ("partitions", partitions),
     ("tail", tail),
     ("small", small),
-    ("alone", alone),
+    ("alone", single_connection),
     ("recent", recent),
     ("replay", replay),
     ("replay-json", replay_json),
@@ -115,7 +115,7 @@ fn single(connections: usize, partitions: usize) -> WorkArgs {
     WorkArgs { connections, partitions, message_size: 1024, batch_records: Some(1), ..work() }
 }
 
-const CLOSED: Pace = Pace::Closed { in_flight: 1 };
+const CLOSED: LoopMode = LoopMode::Closed { in_flight: 1 };
 
 impl Suite<'_> {
     /// Warms up the server by writing up to [`PRIME_BYTES`].
@@ -127,11 +127,11 @@ impl Suite<'_> {
     }
 
     /// Runs one produce measurement on temporary topics.
-    fn produce(&mut self, name: &str, work: &WorkArgs, pace: Pace) -> Result<Run> {
+    fn produce(&mut self, name: &str, work: &WorkArgs, mode: LoopMode) -> Result<Run> {
         let topics = self.bench.topics(work.topics, work.partitions)?;
-        std::thread::sleep(REST);
+        std::thread::sleep(COOLDOWN);
         let plan = self.bench.plan(self.args.warm_up, self.args.duration);
-        let run = produce_run(&self.bench, &format!("{}: {name}", self.name), work, &topics, pace, &plan)?;
+        let run = produce_run(&self.bench, &format!("{}: {name}", self.name), work, &topics, mode, &plan)?;
         self.bench.drop_topics(&topics)?;
         ensure!(run.totals.requests > 0, "nothing was acknowledged");
         Ok(self.keep(run))
@@ -145,7 +145,7 @@ impl Suite<'_> {
 
     /// Measures the raw disk on the server's CPU while the server is idle.
     fn limit(&mut self, write_bytes: usize, writers: usize, reads: bool) -> Result<Limit> {
-        std::thread::sleep(REST);
+        std::thread::sleep(COOLDOWN);
         let spec = LimitSpec {
             dir: self.bench.dir().context("the suite requires a spawned server")?.to_owned(),
             write_bytes,
@@ -156,12 +156,12 @@ impl Suite<'_> {
             writes: !reads,
             reads,
         };
-        let limit = limit::run(&spec, |what| self.bench.says(format!("{}: {what}", self.name)))?;
+        let limit = limit::run(&spec, |what| self.bench.set_status(format!("{}: {what}", self.name)))?;
         self.limits.push(limit.clone());
         Ok(limit)
     }
 
-    fn row(&self, what: &str, against: &str, how: &str, wanted: Wanted) -> Row {
+    fn row(&self, what: &str, against: &str, how: &str, wanted: Target) -> Row {
         Row {
             name: self.name.to_owned(),
             what: what.into(),
@@ -177,8 +177,8 @@ impl Suite<'_> {
 }
 
 /// Returns the median CPU utilization of the server over `runs`.
-fn core(runs: &[&Run]) -> f64 {
-    let shares: Vec<f64> = runs.iter().filter_map(|run| Some(run.server.as_ref()?.fullness())).collect();
+fn median_utilization(runs: &[&Run]) -> f64 {
+    let shares: Vec<f64> = runs.iter().filter_map(|run| Some(run.server.as_ref()?.utilization())).collect();
     median(&shares)
 }
 
@@ -188,7 +188,7 @@ fn ratio(ours: Value, other: Value) -> Turn {
 
 fn produce(suite: &mut Suite<'_>) -> Result<Row> {
     let against = "raw io_uring: the same 64 writes, then one fdatasync (the faster of one batched write and 64 concurrent ones)";
-    let mut row = suite.row("produce, 16 KiB × 64 connections, synced before each ack", against, "ours / limit", Wanted::AtLeast(0.8));
+    let mut row = suite.row("produce, 16 KiB × 64 connections, synced before each ack", against, "ours / limit", Target::AtLeast(0.8));
     row.core_counts = true;
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
@@ -199,30 +199,30 @@ fn produce(suite: &mut Suite<'_>) -> Result<Row> {
         runs.push(run);
     }
     // More requests in flight per connection show the cost of network round trips.
-    let deep = suite.produce("64 connections, 8 in flight", &work(), Pace::Closed { in_flight: 8 })?;
+    let deep = suite.produce("64 connections, 8 in flight", &work(), LoopMode::Closed { in_flight: 8 })?;
     row.notes.push(format!("with 8 requests in flight per connection: {}", Value::BytesPerS(deep.bytes_per_s()).show()));
-    row.core = core(&runs.iter().collect::<Vec<_>>());
+    row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
 
 fn ack(suite: &mut Suite<'_>) -> Result<Row> {
     let against = "raw io_uring: one 16 KiB write and its fdatasync, median";
     let how = "ours - limit, in µs";
-    let mut row = suite.row("ack of a 16 KiB batch, 1 connection, median", against, how, Wanted::AtMost(90.0));
+    let mut row = suite.row("ack of a 16 KiB batch, 1 connection, median", against, how, Target::AtMost(90.0));
     let one = WorkArgs { connections: 1, partitions: 1, ..work() };
     for _ in 0..suite.args.turns {
         let limit = suite.limit(16 << 10, 1, false)?;
         let run = suite.produce("1 connection", &one, CLOSED)?;
         let (ours, raw) = (run.latency.p50_ns as f64, limit.one_by_one.latency.p50_ns as f64);
         row.turns.push(Turn { ours: Value::Ns(ours), other: Value::Ns(raw), result: (ours - raw) / 1e3 });
-        row.core = row.core.max(core(&[&run]));
+        row.core = row.core.max(median_utilization(&[&run]));
     }
     Ok(row)
 }
 
 fn partitions(suite: &mut Suite<'_>) -> Result<Row> {
     let mut row =
-        suite.row("1 KiB batches over 1,000 partitions, 64 connections", "the same to 1 partition", "ours / other", Wanted::AtLeast(0.7));
+        suite.row("1 KiB batches over 1,000 partitions, 64 connections", "the same to 1 partition", "ours / other", Target::AtLeast(0.7));
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let one = suite.produce("1 partition", &single(64, 1), CLOSED)?;
@@ -230,31 +230,31 @@ fn partitions(suite: &mut Suite<'_>) -> Result<Row> {
         row.turns.push(ratio(Value::AcksPerS(many.requests_per_s()), Value::AcksPerS(one.requests_per_s())));
         runs.push(many);
     }
-    row.core = core(&runs.iter().collect::<Vec<_>>());
+    row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
 
 fn tail(suite: &mut Suite<'_>) -> Result<Row> {
     let what = "p99.9 of acks, 16 KiB × 64 connections, open loop at 70 % of the closed loop's rate";
-    let mut row = suite.row(what, "p50 of the same run", "p99.9 / p50", Wanted::AtMost(10.0));
+    let mut row = suite.row(what, "p50 of the same run", "p99.9 / p50", Target::AtMost(10.0));
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let closed = suite.produce("closed loop", &work(), CLOSED)?;
-        let pace = Pace::Open { per_s: 0.7 * closed.requests_per_s(), arrivals: Arrivals::Even };
-        let run = suite.produce("70 %", &work(), pace)?;
+        let mode = LoopMode::Open { per_s: 0.7 * closed.requests_per_s(), arrivals: Arrivals::Even };
+        let run = suite.produce("70 %", &work(), mode)?;
         row.turns.push(ratio(Value::Ns(run.latency.p999_ns as f64), Value::Ns(run.latency.p50_ns as f64)));
         if let Some(late) = &run.late {
             row.notes.push(format!("the generator itself was late by {} at p99.9", Value::Ns(late.p999_ns as f64).show()));
         }
         runs.push(run);
     }
-    row.core = core(&runs.iter().collect::<Vec<_>>());
+    row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
 
 fn small(suite: &mut Suite<'_>) -> Result<Row> {
     let what = "records of 1 KiB one by one, 16 connections, synced before each ack";
-    let mut row = suite.row(what, "device flushes per ack, at most 0.15", "acks per second", Wanted::AtLeast(31_000.0));
+    let mut row = suite.row(what, "device flushes per ack, at most 0.15", "acks per second", Target::AtLeast(31_000.0));
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
         let run = suite.produce("16 connections", &single(16, 1), CLOSED)?;
@@ -264,31 +264,31 @@ fn small(suite: &mut Suite<'_>) -> Result<Row> {
         row.notes.push(format!("flushes per ack: {device:.3} counted by the device, {journal:.3} syncs of the journal"));
         runs.push(run);
     }
-    row.core = core(&runs.iter().collect::<Vec<_>>());
+    row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
 
-fn alone(suite: &mut Suite<'_>) -> Result<Row> {
+fn single_connection(suite: &mut Suite<'_>) -> Result<Row> {
     let against = "raw io_uring: one 4 KiB write and its fdatasync, per second";
     let mut row = suite.row(
         "records of 1 KiB one by one, 1 connection, synced before each ack",
         against,
         "acks per second",
-        Wanted::AtLeast(4_550.0),
+        Target::AtLeast(4_550.0),
     );
     for _ in 0..suite.args.turns {
         let limit = suite.limit(4 << 10, 1, false)?;
         let run = suite.produce("1 connection", &single(1, 1), CLOSED)?;
         let acks = run.requests_per_s();
         row.turns.push(Turn { ours: Value::AcksPerS(acks), other: Value::AcksPerS(limit.one_by_one.ops_per_s), result: acks });
-        row.core = row.core.max(core(&[&run]));
+        row.core = row.core.max(median_utilization(&[&run]));
     }
     Ok(row)
 }
 
 fn recent(suite: &mut Suite<'_>) -> Result<Row> {
     let what = "bulk reads of recent data, 4 connections, fetches of 1 MiB";
-    let mut row = suite.row(what, "one core", "GB/s per core", Wanted::AtLeast(1.8));
+    let mut row = suite.row(what, "one core", "GB/s per core", Target::AtLeast(1.8));
     row.core_counts = true;
     let load_work = WorkArgs { batch_bytes: 64 << 10, payload: Payload::Realistic, ..work() };
     let topics = suite.bench.topics(1, load_work.partitions)?;
@@ -298,11 +298,11 @@ fn recent(suite: &mut Suite<'_>) -> Result<Row> {
     let cores = suite.bench.placement.as_ref().map_or(1, |placement| placement.server.len()) as f64;
     let mut runs = Vec::new();
     for _ in 0..suite.args.turns {
-        std::thread::sleep(REST);
-        let mut consume = consumers(&suite.bench, &load_work, &topics, Reading::Again { background: false });
+        std::thread::sleep(COOLDOWN);
+        let mut consume = consumers(&suite.bench, &load_work, &topics, ReadMode::Repeat { background: false });
         consume.connections = 4;
         let mut run = suite.bench.measure("recent: bulk read", &consume, &suite.bench.plan(suite.args.warm_up, suite.args.duration))?;
-        run.on = reading_on(&load_work, 4, "from memory, from the start to the end, again and again");
+        run.on = consumer_settings(&load_work, 4, "from memory, from the start to the end, again and again");
         let run = suite.keep(run);
         let rate = run.bytes_per_s();
         row.turns.push(Turn { ours: Value::BytesPerS(rate), other: Value::Plain(cores), result: rate / 1e9 / cores });
@@ -311,7 +311,7 @@ fn recent(suite: &mut Suite<'_>) -> Result<Row> {
         runs.push(run);
     }
     suite.bench.drop_topics(&topics)?;
-    row.core = core(&runs.iter().collect::<Vec<_>>());
+    row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
 
@@ -325,7 +325,7 @@ fn replay_json(suite: &mut Suite<'_>) -> Result<Row> {
 
 fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
     let against = "raw io_uring: reading a file in order, 8 × 1 MiB in flight";
-    let mut row = suite.row(&format!("cold replay from disk, {of}"), against, "ours / limit", Wanted::AtLeast(0.7));
+    let mut row = suite.row(&format!("cold replay from disk, {of}"), against, "ours / limit", Target::AtLeast(0.7));
     row.core_counts = true;
     let load_work = WorkArgs { batch_bytes: 64 << 10, payload, connections: 4, ..work() };
     let topics = suite.bench.topics(1, load_work.partitions)?;
@@ -338,8 +338,8 @@ fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
         let limit = suite.limit(16 << 10, 1, true)?;
         let (run, _) = replay_run(&suite.bench, &load_work, &topics, &format!("{}: everything once", suite.name))?;
         let run = suite.keep(run);
-        let (came, went) = (run.totals.records, loaded.totals.records);
-        ensure!(came == went, "{went} records were loaded, {came} came back");
+        let (replayed, written) = (run.totals.records, loaded.totals.records);
+        ensure!(replayed == written, "{written} records were loaded, {replayed} came back");
         row.turns.push(ratio(Value::BytesPerS(run.bytes_per_s()), Value::BytesPerS(limit.read.bytes_per_s)));
         if let Some(device) = run.device {
             row.notes.push(format!("{} read from the device", crate::units::show_bytes(device.read_bytes)));
@@ -347,13 +347,13 @@ fn cold(suite: &mut Suite<'_>, of: &str, payload: Payload) -> Result<Row> {
         runs.push(run);
     }
     suite.bench.drop_topics(&topics)?;
-    row.core = core(&runs.iter().collect::<Vec<_>>());
+    row.core = median_utilization(&runs.iter().collect::<Vec<_>>());
     Ok(row)
 }
 
 fn mixed(suite: &mut Suite<'_>) -> Result<Row> {
     let what = "p99 of acks with a full-speed replay of another topic beside it, 16 KiB × 16 connections, open loop at 30 %";
-    let mut row = suite.row(what, "the same without the replay", "with / without", Wanted::AtMost(2.0));
+    let mut row = suite.row(what, "the same without the replay", "with / without", Target::AtMost(2.0));
     let live_work = WorkArgs { connections: 16, ..work() };
     let old_work = WorkArgs { batch_bytes: 64 << 10, ..work() };
     let old = suite.bench.topics(1, old_work.partitions)?;
@@ -361,18 +361,18 @@ fn mixed(suite: &mut Suite<'_>) -> Result<Row> {
     suite.keep(loaded);
     suite.bench.restart(false)?;
     let max = suite.produce("closed loop", &live_work, CLOSED)?.requests_per_s();
-    let pace = Pace::Open { per_s: 0.3 * max, arrivals: Arrivals::Even };
+    let mode = LoopMode::Open { per_s: 0.3 * max, arrivals: Arrivals::Even };
     for _ in 0..suite.args.turns {
-        let without = suite.produce("without a replay", &live_work, pace)?;
+        let without = suite.produce("without a replay", &live_work, mode)?;
         let live = suite.bench.topics(1, live_work.partitions)?;
-        std::thread::sleep(REST);
+        std::thread::sleep(COOLDOWN);
         let plan = suite.bench.plan(suite.args.warm_up, suite.args.duration);
-        let (mut with, mut beside) = beside_replay(&suite.bench, &live_work, (&live, &old), pace, &plan)?;
+        let (mut with, mut beside) = produce_with_replay(&suite.bench, &live_work, (&live, &old), mode, &plan)?;
         suite.bench.drop_topics(&live)?;
         (with.name, beside.name) = ("mixed: with a replay".into(), "mixed: the replay".into());
         row.turns.push(ratio(Value::Ns(with.latency.p99_ns as f64), Value::Ns(without.latency.p99_ns as f64)));
         row.notes.push(format!("the replay ran at {}", Value::BytesPerS(beside.bytes_per_s()).show()));
-        row.core = row.core.max(core(&[&with]));
+        row.core = row.core.max(median_utilization(&[&with]));
         suite.keep(with);
         suite.keep(beside);
     }

@@ -52,8 +52,8 @@ fn consume_and_replay_read_what_was_loaded() {
 fn end_to_end_and_mixed_have_both_sides() {
     let mock = Mock::start();
     let results = results_of(&mock, &format!("end-to-end {SMALL} --rate 300"));
-    let way = results.runs[0].end_to_end.as_ref().expect("the consumers received records");
-    assert_eq!(way.count, results.runs[0].latency.count);
+    let latency = results.runs[0].end_to_end.as_ref().expect("the consumers received records");
+    assert_eq!(latency.count, results.runs[0].latency.count);
     let results = results_of(&mock, &format!("mixed {SMALL} --rate 300 --load-bytes 200KiB"));
     let names: Vec<&str> = results.runs.iter().map(|run| run.name.as_str()).collect();
     assert_eq!(names, ["load 200 KiB", "produce alone", "produce beside a replay", "replay beside produce"]);

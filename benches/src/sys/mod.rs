@@ -43,14 +43,14 @@ pub fn pin_thread(cpus: &[usize]) -> io::Result<()> {
 }
 
 /// Sets the calling thread to the lowest scheduling priority (nice 19).
-pub fn give_way() -> io::Result<()> {
+pub fn lower_priority() -> io::Result<()> {
     // SAFETY: no memory is involved; 0 is the calling thread.
     let done = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Sends SIGTERM to a child process. The child must not have been reaped, or its pid may have been reused.
-pub fn ask_to_stop(pid: u32) -> io::Result<()> {
+pub fn terminate(pid: u32) -> io::Result<()> {
     signal(pid, libc::SIGTERM)
 }
 

@@ -36,18 +36,18 @@ pub enum Acks {
 
 /// The position of a connection among all connections of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct ConnectionIndex {
     /// The connection's number, from 0.
     pub number: usize,
     /// Total number of connections, at least 1.
-    pub of: usize,
+    pub total: usize,
 }
 
 /// Configuration of a producer connection.
 #[derive(Clone, Debug)]
 pub struct ProducerSpec {
     /// The position of this connection in the workload.
-    pub seat: Seat,
+    pub index: ConnectionIndex,
     /// The topics to write to.
     pub topics: Vec<Topic>,
     /// The shape of the batches.
@@ -62,16 +62,16 @@ pub struct ProducerSpec {
 
 /// The read mode of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum ReadMode {
     /// Reads new records from the end of the log.
-    Follow,
+    Tail,
     /// Reads once at full speed, from the start to the current end.
     Once {
         /// Whether to request replay priority, which yields to live traffic.
         background: bool,
     },
     /// Reads from the start to the current end repeatedly.
-    Again {
+    Repeat {
         /// Whether to request replay priority, which yields to live traffic.
         background: bool,
     },
@@ -81,11 +81,11 @@ pub enum Reading {
 #[derive(Clone, Debug)]
 pub struct ConsumerSpec {
     /// The position of this connection in the workload.
-    pub seat: Seat,
+    pub index: ConnectionIndex,
     /// The topics to read.
     pub topics: Vec<Topic>,
     /// The read mode.
-    pub reading: Reading,
+    pub reading: ReadMode,
     /// Bytes per fetch.
     pub fetch_bytes: usize,
     /// Check the checksum of every batch.
@@ -100,7 +100,7 @@ pub struct Ack {
     /// The slot passed to `put`, which is now free.
     pub slot: usize,
     /// False if the system rejected the batch as overloaded.
-    pub taken: bool,
+    pub accepted: bool,
 }
 
 /// Result of one fetch.
@@ -111,11 +111,11 @@ pub struct Chunk {
     /// Bytes of batches as stored.
     pub bytes: u64,
     /// The time at which the request was sent; `None` if there was no request.
-    pub asked: Option<Instant>,
+    pub requested_at: Option<Instant>,
     /// Intended send times, one per batch, in ns.
     pub stamps: Vec<u64>,
     /// Whether there is nothing left to read.
-    pub over: bool,
+    pub finished: bool,
 }
 
 /// A system under test. Futures run on one thread.
@@ -144,18 +144,18 @@ pub trait System: Clone + Send + Sync + 'static {
 /// A producer connection.
 pub trait Producer {
     /// Returns the number of partitions that this connection writes to; at least 1.
-    fn lanes(&self) -> usize;
+    fn partition_count(&self) -> usize;
 
     /// Queues a batch for a partition. `slot` is returned with its ack; `intended` is its scheduled send time.
     ///
     /// # Errors
     /// If the connection is broken.
-    fn put(&mut self, slot: usize, lane: usize, intended: Instant) -> Result<()>;
+    fn put(&mut self, slot: usize, partition: usize, intended: Instant) -> Result<()>;
 
     /// Sends queued batches, waits for at least one ack and appends the acks to `acks`.
     ///
     /// Waits forever if nothing is in flight. Cancel safe: dropping the future loses neither bytes nor acks.
-    fn turn(&mut self, acks: &mut Vec<Ack>) -> impl Future<Output = Result<()>>;
+    fn receive_acks(&mut self, acks: &mut Vec<Ack>) -> impl Future<Output = Result<()>>;
 
     /// Returns the number of records and bytes per batch.
     fn batch(&self) -> (u64, u64);

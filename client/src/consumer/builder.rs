@@ -42,7 +42,7 @@ impl ConsumerBuilder {
         let limits = Limits {
             buffer_bytes: 32 * 1024 * 1024,
             part_bytes_max: 1024 * 1024,
-            strands: 3,
+            concurrency: 3,
             spread: false,
             wait: Duration::from_millis(500),
             replay: false,

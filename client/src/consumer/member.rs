@@ -9,7 +9,7 @@
 
 use super::{Rebalance, Shared, TopicPartition};
 use crate::{
-    client::Repeat,
+    client::RetryPolicy,
     error::{Error, Result},
     fetch::Handle,
     position::resolve,
@@ -23,10 +23,10 @@ use std::{
 use tokio::time::timeout;
 
 /// Delay before the next heartbeat after one has failed despite retries.
-const FAILED_PAUSE: Duration = Duration::from_secs(1);
+const HEARTBEAT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Whether the server rejected this member as unknown or fenced.
-pub(super) fn is_forgotten(error: &Error) -> bool {
+pub(super) fn is_membership_lost(error: &Error) -> bool {
     matches!(error.code(), Some(Code::UnknownMember | Code::FencedMember | Code::UnknownGroup))
 }
 
@@ -34,22 +34,22 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut commit_at = shared.settings.auto_commit.map(|every| Instant::now() + every);
     loop {
         let epoch = shared.lock().epoch;
-        let wait = match shared.beat(epoch).await {
+        let wait = match shared.heartbeat(epoch).await {
             Ok(reply) => {
                 shared.lock().epoch = reply.member_epoch;
-                let gave_up = shared.reconcile(&reply.assigned).await;
-                if gave_up { Duration::ZERO } else { Duration::from_millis(u64::from(reply.heartbeat_ms.clamp(10, 60_000))) }
+                let revoked_any = shared.reconcile(&reply.assigned).await;
+                if revoked_any { Duration::ZERO } else { Duration::from_millis(u64::from(reply.heartbeat_ms.clamp(10, 60_000))) }
             }
-            Err(error) if is_forgotten(&error) => {
+            Err(error) if is_membership_lost(&error) => {
                 shared.lose_all();
                 // Back off after a rejected join to avoid a retry storm.
-                if epoch == 0 { FAILED_PAUSE } else { Duration::ZERO }
+                if epoch == 0 { HEARTBEAT_BACKOFF } else { Duration::ZERO }
             }
             Err(error) => {
                 // Heartbeats failed for the whole API timeout, so the partitions may have been reassigned.
                 shared.lose_all();
-                shared.fetcher.tell(error);
-                FAILED_PAUSE
+                shared.fetcher.report_error(error);
+                HEARTBEAT_BACKOFF
             }
         };
         let next = Instant::now() + wait;
@@ -57,7 +57,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             && at <= Instant::now()
         {
             commit_at = Some(Instant::now() + every);
-            let (_, owned) = shared.holdings();
+            let (_, owned) = shared.owned_handles();
             shared.commit_processed(&owned).await;
         }
         tokio::select! {
@@ -68,7 +68,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    fn tell_listener(&self, change: Rebalance<'_>) {
+    fn notify_listener(&self, change: Rebalance<'_>) {
         if let Some(listener) = &self.settings.listener {
             listener(change);
         }
@@ -81,8 +81,8 @@ impl Shared {
         match timeout(self.settings.session_timeout / 3, committing).await {
             Ok(Ok(())) => {}
             // The next heartbeat gets the same error, and reading restarts from the last committed offsets.
-            Ok(Err(error)) if is_forgotten(&error) => {}
-            Ok(Err(error)) => self.fetcher.tell(error),
+            Ok(Err(error)) if is_membership_lost(&error) => {}
+            Ok(Err(error)) => self.fetcher.report_error(error),
             Err(_) => tracing::warn!(group = self.settings.group, "offset commit timed out, will retry"),
         }
     }
@@ -94,17 +94,17 @@ impl Shared {
             let name: Arc<str> = topic.topic.as_str().into();
             wanted.extend(topic.partitions.iter().map(|p| (Arc::clone(&name), *p)));
         }
-        let given_up: Vec<(TopicPartition, Arc<Handle>)> = {
+        let revoked: Vec<(TopicPartition, Arc<Handle>)> = {
             let mut state = self.lock();
             state.owned.extract_if(.., |part, _| !wanted.contains(part)).collect()
         };
-        if !given_up.is_empty() {
-            let (parts, handles): (Vec<_>, Vec<_>) = given_up.into_iter().unzip();
+        if !revoked.is_empty() {
+            let (parts, handles): (Vec<_>, Vec<_>) = revoked.into_iter().unzip();
             handles.iter().for_each(|h| self.fetcher.remove(h));
-            if self.commits_by_itself() {
+            if self.auto_commits() {
                 self.commit_processed(&handles).await;
             }
-            self.tell_listener(Rebalance::Revoked(&parts));
+            self.notify_listener(Rebalance::Revoked(&parts));
             // Acknowledge the revocation first. New partitions are acquired after the next heartbeat.
             return true;
         }
@@ -115,19 +115,19 @@ impl Shared {
         if new.is_empty() {
             return false;
         }
-        match timeout(self.settings.session_timeout / 3, self.take(&new)).await {
-            Ok(Ok(())) => self.tell_listener(Rebalance::Assigned(&new)),
+        match timeout(self.settings.session_timeout / 3, self.acquire(&new)).await {
+            Ok(Ok(())) => self.notify_listener(Rebalance::Assigned(&new)),
             // The partitions stay assigned, so this is retried after the next heartbeat.
-            Ok(Err(error)) => self.fetcher.tell(error),
+            Ok(Err(error)) => self.fetcher.report_error(error),
             Err(_) => tracing::warn!(group = self.settings.group, "fetching committed offsets timed out, will retry"),
         }
         false
     }
 
     /// Starts reading partitions from the group's committed offsets.
-    async fn take(&self, new: &[TopicPartition]) -> Result<()> {
+    async fn acquire(&self, new: &[TopicPartition]) -> Result<()> {
         // A commit from an earlier membership may still be in flight. Wait for it to succeed or fail before fetching the committed offsets.
-        let _none = self.committing.lock().await;
+        let _guard = self.committing.lock().await;
         let mut topics: BTreeMap<&Arc<str>, Vec<u32>> = BTreeMap::new();
         new.iter().for_each(|(topic, partition)| topics.entry(topic).or_default().push(*partition));
         let committed = self.committed(&topics).await?;
@@ -138,13 +138,13 @@ impl Shared {
                 meta = self.client.refresh_topic(topic).await?;
             }
             let fresh: Vec<u32> = partitions.iter().copied().filter(|p| !committed.contains_key(&(topic.to_string(), *p))).collect();
-            let starts = self.starts(topic, &fresh).await?;
+            let starts = self.start_offsets(topic, &fresh).await?;
             for partition in partitions {
                 let Some(owner) = meta.owners.get(partition as usize) else { return Err(super::no_partition(topic, partition)) };
-                let kept = committed.get(&(topic.to_string(), partition)).copied();
-                let Some(offset) = kept.or_else(|| starts.get(&partition).copied()) else { continue };
+                let committed_offset = committed.get(&(topic.to_string(), partition)).copied();
+                let Some(offset) = committed_offset.or_else(|| starts.get(&partition).copied()) else { continue };
                 let handle = Handle::new(Arc::clone(topic), partition, offset);
-                handle.committed.store(kept.unwrap_or(u64::MAX), Ordering::Release);
+                handle.committed.store(committed_offset.unwrap_or(u64::MAX), Ordering::Release);
                 added.push((handle, Arc::clone(owner), offset, None));
             }
         }
@@ -160,21 +160,21 @@ impl Shared {
     async fn committed(&self, topics: &BTreeMap<&Arc<str>, Vec<u32>>) -> Result<HashMap<(String, u32), u64>> {
         let group = self.settings.group.clone().unwrap_or_default();
         let doing = format!("fetching committed offsets of group {group}");
-        let asked = topics.iter().map(|(t, partitions)| TopicPartitions { topic: t.to_string(), partitions: partitions.clone() });
-        let request = FetchOffsets { group, partitions: asked.collect() };
-        let reply: FetchOffsetsReply = self.client.ask(&doing, Kind::FetchOffsets, &request, Repeat::Freely).await?;
-        Ok(reply.positions.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
+        let requested = topics.iter().map(|(t, partitions)| TopicPartitions { topic: t.to_string(), partitions: partitions.clone() });
+        let request = FetchOffsets { group, partitions: requested.collect() };
+        let reply: FetchOffsetsReply = self.client.request(&doing, Kind::FetchOffsets, &request, RetryPolicy::Always).await?;
+        Ok(reply.offsets.into_iter().map(|p| ((p.topic, p.partition), p.offset)).collect())
     }
 
     /// Resolves the start offsets of partitions without a committed offset.
-    async fn starts(&self, topic: &Arc<str>, fresh: &[u32]) -> Result<HashMap<u32, u64>> {
+    async fn start_offsets(&self, topic: &Arc<str>, fresh: &[u32]) -> Result<HashMap<u32, u64>> {
         let Some(first) = fresh.first() else { return Ok(HashMap::new()) };
         let Some(start) = self.settings.start else {
             let why = "no committed offset".to_owned();
             return Err(Error::NoPosition { topic: topic.to_string(), partition: *first, why });
         };
-        let asked: Vec<_> = fresh.iter().map(|p| (*p, start)).collect();
-        Ok(fresh.iter().copied().zip(resolve(&self.client, self.settings.limits.isolation, topic, &asked).await?).collect())
+        let requested: Vec<_> = fresh.iter().map(|p| (*p, start)).collect();
+        Ok(fresh.iter().copied().zip(resolve(&self.client, self.settings.limits.isolation, topic, &requested).await?).collect())
     }
 
     /// Drops all partitions and ends the membership, because the server may have reassigned them.
@@ -191,6 +191,6 @@ impl Shared {
             return;
         }
         let parts: Vec<TopicPartition> = lost.into_keys().collect();
-        self.tell_listener(Rebalance::Lost(&parts));
+        self.notify_listener(Rebalance::Lost(&parts));
     }
 }

@@ -96,7 +96,7 @@ pub struct Consumer {
     shared: Arc<Shared>,
     member: Option<JoinHandle<()>>,
     /// The membership in which the last records were delivered, or a later one.
-    read_in: u64,
+    read_membership: u64,
 }
 
 impl std::fmt::Debug for Consumer {
@@ -125,8 +125,8 @@ impl Stream for Consumer {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         // Requesting the next record marks the previous ones as processed.
-        self.reader.process();
-        self.read_in = self.shared.membership();
+        self.reader.mark_processed();
+        self.read_membership = self.shared.membership();
         self.reader.poll_record(cx)
     }
 }
@@ -145,16 +145,16 @@ impl Consumer {
             memberships: AtomicU64::new(0),
             committing: tokio::sync::Mutex::new(()),
         };
-        Self { reader: Reader::new(fetcher), shared: Arc::new(shared), member: None, read_in: 0 }
+        Self { reader: Reader::new(fetcher), shared: Arc::new(shared), member: None, read_membership: 0 }
     }
 
     /// Waits for the next record.
     ///
     /// An error does not end the stream: reading continues where possible. Returns `None` only after [`Consumer::close`] has started.
     pub async fn next(&mut self) -> Option<Result<ConsumerRecord>> {
-        self.reader.process();
+        self.reader.mark_processed();
         poll_fn(|cx| {
-            self.read_in = self.shared.membership();
+            self.read_membership = self.shared.membership();
             self.reader.poll_record(cx)
         })
         .await
@@ -162,9 +162,9 @@ impl Consumer {
 
     /// Waits for the next batch and returns it undecoded. A batch that [`Consumer::next`] has started is not returned again.
     pub async fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
-        self.reader.process();
+        self.reader.mark_processed();
         poll_fn(|cx| {
-            self.read_in = self.shared.membership();
+            self.read_membership = self.shared.membership();
             self.reader.poll_batch(cx)
         })
         .await
@@ -189,7 +189,7 @@ impl Consumer {
             match self.reader.poll_record(&mut cx) {
                 Poll::Ready(Some(Ok(record))) => records.push(record),
                 Poll::Ready(Some(Err(error))) => {
-                    self.shared.fetcher.tell(error);
+                    self.shared.fetcher.report_error(error);
                     break;
                 }
                 Poll::Ready(None) | Poll::Pending => break,
@@ -300,7 +300,7 @@ impl Consumer {
     /// # Errors
     /// If there is no group, or a partition was reassigned. Its records are then redelivered to the new owner.
     pub async fn commit(&self) -> Result<()> {
-        let (membership, owned) = self.shared.holdings();
+        let (membership, owned) = self.shared.owned_handles();
         self.shared.commit(membership, &owned, Handle::delivered).await
     }
 
@@ -308,10 +308,10 @@ impl Consumer {
     ///
     /// # Errors
     /// As [`Consumer::commit`]. Also fails if the consumer was removed from the group since the last delivery, even if it has rejoined. The records are then redelivered.
-    pub async fn commit_positions(&self, positions: impl IntoIterator<Item = (String, u32, u64)>) -> Result<()> {
+    pub async fn commit_offsets(&self, offsets: impl IntoIterator<Item = (String, u32, u64)>) -> Result<()> {
         let to_entry = |(topic, partition, offset)| OffsetEntry { topic, partition, offset, ..OffsetEntry::default() };
-        let _one = self.shared.committing.lock().await;
-        self.shared.send_commit(self.read_in, &positions.into_iter().map(to_entry).collect::<Vec<_>>()).await
+        let _guard = self.shared.committing.lock().await;
+        self.shared.send_commit(self.read_membership, &offsets.into_iter().map(to_entry).collect::<Vec<_>>()).await
     }
 
     /// Commits the delivered offsets if auto-commit is enabled, then leaves the group so that other members take over immediately.
@@ -321,14 +321,14 @@ impl Consumer {
     pub async fn close(mut self) -> Result<()> {
         let member = self.member.take();
         let Some(task) = member else {
-            let committed = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
+            let committed = if self.shared.auto_commits() { self.commit().await } else { Ok(()) };
             self.shared.fetcher.close();
             return committed;
         };
         task.abort();
         // Wait for the task to stop; its result does not matter.
         let _ = task.await;
-        let committed = if self.shared.commits_by_itself() { self.commit().await } else { Ok(()) };
+        let committed = if self.shared.auto_commits() { self.commit().await } else { Ok(()) };
         self.shared.fetcher.close();
         committed.and(self.shared.leave().await)
     }
@@ -350,7 +350,7 @@ impl Shared {
     }
 
     /// Whether auto-commit is enabled.
-    fn commits_by_itself(&self) -> bool {
+    fn auto_commits(&self) -> bool {
         self.settings.group.is_some() && self.settings.auto_commit.is_some()
     }
 
@@ -360,7 +360,7 @@ impl Shared {
     }
 
     /// Returns the current membership number and the handles of the assigned partitions.
-    fn holdings(&self) -> (u64, Vec<Arc<Handle>>) {
+    fn owned_handles(&self) -> (u64, Vec<Arc<Handle>>) {
         let state = self.lock();
         (self.membership(), state.owned.values().cloned().collect())
     }
@@ -385,7 +385,7 @@ impl Shared {
 
     /// Commits the offsets that have advanced, for partitions assigned during `membership`.
     async fn commit(&self, membership: u64, handles: &[Arc<Handle>], position: fn(&Handle) -> u64) -> Result<()> {
-        let _one = self.committing.lock().await;
+        let _guard = self.committing.lock().await;
         let is_new = |h: &&Arc<Handle>| {
             let before = h.committed.load(Ordering::Acquire);
             before == u64::MAX || position(h) > before
@@ -403,11 +403,11 @@ impl Shared {
     }
 
     /// Sends a commit of offsets read during `membership`. The caller holds `committing`.
-    async fn send_commit(&self, membership: u64, positions: &[OffsetEntry]) -> Result<()> {
+    async fn send_commit(&self, membership: u64, offsets: &[OffsetEntry]) -> Result<()> {
         let Some(group) = &self.settings.group else {
             return Err(Error::Invalid("a consumer without a group cannot commit offsets".into()));
         };
-        if positions.is_empty() {
+        if offsets.is_empty() {
             return Ok(());
         }
         let (subscribed, epoch) = {
@@ -422,11 +422,11 @@ impl Shared {
             return Err(Error::refused(format!("committing offsets of group {group}"), failure));
         }
         let member = if subscribed { self.member_id.as_str() } else { "" };
-        admin::commit(&self.client, group, member, epoch, positions).await
+        admin::commit(&self.client, group, member, epoch, offsets).await
     }
 
     /// Sends a group heartbeat.
-    async fn beat(&self, epoch: i64) -> Result<GroupHeartbeatReply> {
+    async fn heartbeat(&self, epoch: i64) -> Result<GroupHeartbeatReply> {
         let Some(group) = &self.settings.group else { return Err(Error::Invalid("a member without a group".into())) };
         let request = {
             let state = self.lock();
@@ -443,15 +443,15 @@ impl Shared {
             }
         };
         let doing = format!("sending a heartbeat to group {group}");
-        self.client.ask(&doing, Kind::GroupHeartbeat, &request, crate::client::Repeat::Freely).await
+        self.client.request(&doing, Kind::GroupHeartbeat, &request, crate::client::RetryPolicy::Always).await
     }
 
     async fn leave(&self) -> Result<()> {
         if self.lock().epoch == 0 {
             return Ok(());
         }
-        match self.beat(-1).await {
-            Err(error) if !member::is_forgotten(&error) => Err(error),
+        match self.heartbeat(-1).await {
+            Err(error) if !member::is_membership_lost(&error) => Err(error),
             _ => Ok(()),
         }
     }

@@ -24,31 +24,31 @@ impl Isolation {
 
 /// Tracks aborted transactions while a partition's batches are read in order.
 #[derive(Debug, Default)]
-pub(crate) struct GivenUp {
+pub(crate) struct AbortedFilter {
     /// Aborted transactions not reached yet, by descending first offset.
-    ahead: Vec<AbortedTransaction>,
+    upcoming: Vec<AbortedTransaction>,
     /// Ids of the producers that are inside an aborted transaction.
-    within: BTreeSet<u64>,
+    aborted_producers: BTreeSet<u64>,
 }
 
-impl GivenUp {
-    pub(crate) fn new(mut told: Vec<AbortedTransaction>) -> Self {
-        told.sort_unstable_by_key(|aborted| std::cmp::Reverse(aborted.first_offset));
-        Self { ahead: told, within: BTreeSet::new() }
+impl AbortedFilter {
+    pub(crate) fn new(mut aborted_txns: Vec<AbortedTransaction>) -> Self {
+        aborted_txns.sort_unstable_by_key(|aborted| std::cmp::Reverse(aborted.first_offset));
+        Self { upcoming: aborted_txns, aborted_producers: BTreeSet::new() }
     }
 
     /// Whether a batch belongs to an aborted transaction. Must be called for all batches in order, including markers.
-    pub(crate) fn holds(&mut self, header: &Header) -> bool {
-        while let Some(begun) = self.ahead.pop_if(|aborted| aborted.first_offset < header.next_offset()) {
-            self.within.insert(begun.producer_id);
+    pub(crate) fn is_aborted(&mut self, header: &Header) -> bool {
+        while let Some(begun) = self.upcoming.pop_if(|aborted| aborted.first_offset < header.next_offset()) {
+            self.aborted_producers.insert(begun.producer_id);
         }
-        header.is_transactional() && u64::try_from(header.producer_id).is_ok_and(|id| self.within.contains(&id))
+        header.is_transactional() && u64::try_from(header.producer_id).is_ok_and(|id| self.aborted_producers.contains(&id))
     }
 
     /// Handles a transaction marker. An abort marker ends the skipping of its producer.
-    pub(crate) fn end(&mut self, header: &Header, marker: Marker) {
+    pub(crate) fn on_marker(&mut self, header: &Header, marker: Marker) {
         if let (false, Ok(id)) = (marker.commit, u64::try_from(header.producer_id)) {
-            self.within.remove(&id);
+            self.aborted_producers.remove(&id);
         }
     }
 }
@@ -73,27 +73,27 @@ mod tests {
         stamped(builder.build(Some(Producer { id, epoch: 0, base_sequence: 0 })).expect("built"), offset)
     }
 
-    fn end(given_up: &mut GivenUp, id: i64, offset: u64, commit: bool) {
+    fn end(filter: &mut AbortedFilter, id: i64, offset: u64, commit: bool) {
         let marker = Marker { commit, number: 1 };
         let header = stamped(marker.batch(id, 0, 0).expect("built"), offset);
-        given_up.holds(&header);
-        given_up.end(&header, marker);
+        filter.is_aborted(&header);
+        filter.on_marker(&header, marker);
     }
 
     #[test]
     fn skips_aborted_batches_from_first_offset_to_marker() {
-        let told = |producer_id, first_offset| AbortedTransaction { producer_id, first_offset };
-        let mut given_up = GivenUp::new(vec![told(1, 3), told(2, 1), told(1, 7)]);
-        assert!(!given_up.holds(&data(1, 0, true)), "belongs to an earlier transaction");
-        assert!(given_up.holds(&data(2, 1, true)));
-        end(&mut given_up, 1, 2, true);
-        assert!(given_up.holds(&data(1, 3, true)) && given_up.holds(&data(2, 4, true)));
-        assert!(!given_up.holds(&data(3, 4, true)) && !given_up.holds(&data(-1, 4, false)), "belong to other producers");
-        end(&mut given_up, 1, 5, false);
-        assert!(!given_up.holds(&data(1, 6, false)) && given_up.holds(&data(2, 6, true)));
-        assert!(given_up.holds(&data(1, 7, true)));
-        end(&mut given_up, 2, 8, false);
-        end(&mut given_up, 1, 9, false);
-        assert!(!given_up.holds(&data(1, 10, true)) && !given_up.holds(&data(2, 11, true)));
+        let aborted_txns = |producer_id, first_offset| AbortedTransaction { producer_id, first_offset };
+        let mut filter = AbortedFilter::new(vec![aborted_txns(1, 3), aborted_txns(2, 1), aborted_txns(1, 7)]);
+        assert!(!filter.is_aborted(&data(1, 0, true)), "belongs to an earlier transaction");
+        assert!(filter.is_aborted(&data(2, 1, true)));
+        end(&mut filter, 1, 2, true);
+        assert!(filter.is_aborted(&data(1, 3, true)) && filter.is_aborted(&data(2, 4, true)));
+        assert!(!filter.is_aborted(&data(3, 4, true)) && !filter.is_aborted(&data(-1, 4, false)), "belong to other producers");
+        end(&mut filter, 1, 5, false);
+        assert!(!filter.is_aborted(&data(1, 6, false)) && filter.is_aborted(&data(2, 6, true)));
+        assert!(filter.is_aborted(&data(1, 7, true)));
+        end(&mut filter, 2, 8, false);
+        end(&mut filter, 1, 9, false);
+        assert!(!filter.is_aborted(&data(1, 10, true)) && !filter.is_aborted(&data(2, 11, true)));
     }
 }

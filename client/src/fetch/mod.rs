@@ -22,7 +22,7 @@ pub(crate) mod times;
 use crate::{
     admin::OffsetSpec,
     client::{self, Client},
-    conn::{Broken, Conn},
+    conn::{ConnError, Conn},
     error::{Error, Result},
     metadata::redirection,
 };
@@ -32,7 +32,7 @@ use millpond_wire::{
     frame::Frame,
     messages::{Code, FetchReply, FetchedPartition, Kind},
 };
-use parts::{Arrived, Order, Parts};
+use parts::{PartitionData, PlannedFetch, Parts};
 pub(crate) use parts::{Chunk, Handle, Limits};
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -64,7 +64,7 @@ impl OffsetReset {
 }
 
 /// Delay before a partition is retried after a persistent failure. Each such failure is reported to the reader.
-const FAILED_PAUSE: Duration = Duration::from_secs(5);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 
 struct State {
     parts: Parts,
@@ -116,14 +116,14 @@ impl Fetcher {
         for (handle, owner, from, end) in parts {
             state.parts.add(handle, owner, from, end);
         }
-        self.shared.pump(state);
+        self.shared.send_fetches(state);
     }
 
     /// Adds partitions that are fetched from a same-rack follower for as long as it returns data.
-    pub(crate) fn add_near(&self, parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>) {
+    pub(crate) fn add_from_follower(&self, parts: impl IntoIterator<Item = (Arc<Handle>, Arc<str>, u64, Option<u64>)>) {
         let mut state = self.shared.lock();
-        for (handle, near, from, end) in parts {
-            state.parts.add_near(handle, near, from, end);
+        for (handle, follower, from, end) in parts {
+            state.parts.add_from_follower(handle, follower, from, end);
         }
     }
 
@@ -136,8 +136,8 @@ impl Fetcher {
     /// Refetches from the reader's position after a delay. Used when fetched data is corrupt.
     pub(crate) fn refetch(&self, handle: &Arc<Handle>) {
         let mut state = self.shared.lock();
-        state.parts.refetch(handle.id, Instant::now() + FAILED_PAUSE);
-        self.shared.pump(state);
+        state.parts.refetch(handle.id, Instant::now() + FAILURE_BACKOFF);
+        self.shared.send_fetches(state);
     }
 
     /// Pauses or resumes fetching and delivery of a partition.
@@ -145,11 +145,11 @@ impl Fetcher {
         let mut state = self.shared.lock();
         state.parts.pause(handle.id, paused);
         state.wake_reader();
-        self.shared.pump(state);
+        self.shared.send_fetches(state);
     }
 
     /// Queues an error for the reader.
-    pub(crate) fn tell(&self, error: Error) {
+    pub(crate) fn report_error(&self, error: Error) {
         let mut state = self.shared.lock();
         state.errors.push_back(error);
         state.wake_reader();
@@ -176,7 +176,7 @@ impl Fetcher {
             return Poll::Ready(Some(Err(error)));
         }
         if let Some(chunk) = take(&mut state.parts) {
-            self.shared.pump(state);
+            self.shared.send_fetches(state);
             return Poll::Ready(Some(Ok(chunk)));
         }
         if state.closed || finished(&state.parts) {
@@ -218,21 +218,21 @@ impl Shared {
     }
 
     /// Sends all fetch requests that are ready.
-    fn pump(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn send_fetches(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         if state.closed {
             return;
         }
-        let (orders, again) = state.parts.plan(Instant::now());
-        let mut ready = Vec::with_capacity(orders.len());
-        for (order, request) in orders {
-            let slot = state.conns.entry((Arc::clone(&order.endpoint), order.strand));
-            let conn = slot.or_insert_with(|| self.client.private_conn(&order.endpoint, Duration::ZERO));
+        let (planned_fetches, wake_at) = state.parts.plan(Instant::now());
+        let mut ready = Vec::with_capacity(planned_fetches.len());
+        for (planned, request) in planned_fetches {
+            let slot = state.conns.entry((Arc::clone(&planned.endpoint), planned.slot));
+            let conn = slot.or_insert_with(|| self.client.private_conn(&planned.endpoint, Duration::ZERO));
             if !conn.is_alive() {
-                *conn = self.client.private_conn(&order.endpoint, Duration::ZERO);
+                *conn = self.client.private_conn(&planned.endpoint, Duration::ZERO);
             }
-            ready.push((conn.clone(), order, request));
+            ready.push((conn.clone(), planned, request));
         }
-        if let Some(at) = again.filter(|at| state.timer.is_none_or(|t| *at < t)) {
+        if let Some(at) = wake_at.filter(|at| state.timer.is_none_or(|t| *at < t)) {
             state.timer = Some(at);
             let shared = Arc::downgrade(self);
             tokio::spawn(async move {
@@ -242,22 +242,22 @@ impl Shared {
                 if state.timer == Some(at) {
                     state.timer = None;
                 }
-                shared.pump(state);
+                shared.send_fetches(state);
             });
         }
         drop(state);
-        for (conn, order, request) in ready {
+        for (conn, planned, request) in ready {
             let shared = Arc::clone(self);
-            let callback = Box::new(move |replied| shared.replied(order, replied));
+            let callback = Box::new(move |replied| shared.on_response(planned, replied));
             conn.submit(Kind::Fetch, &request, &[], self.limits.wait, Some(callback));
         }
     }
 
-    fn replied(self: &Arc<Self>, order: Order, replied: Result<Frame, Broken>) {
+    fn on_response(self: &Arc<Self>, planned: PlannedFetch, replied: Result<Frame, ConnError>) {
         let reply = replied.map_err(|broken| broken.error(DOING)).and_then(|mut frame| {
             let payload = std::mem::take(&mut frame.payload).freeze();
-            let reply: FetchReply = client::answer(DOING, &frame)?;
-            check(&order, &reply, &payload).map(|()| (reply, payload))
+            let reply: FetchReply = client::decode_response(DOING, &frame)?;
+            check(&planned, &reply, &payload).map(|()| (reply, payload))
         });
         let mut state = self.lock();
         if state.closed {
@@ -266,44 +266,44 @@ impl Shared {
         let now = Instant::now();
         match reply {
             Ok((reply, payload)) => {
-                let silent = now + Duration::from_millis(u64::from(reply.throttle_ms));
-                state.parts.landed(&order, silent);
-                self.take_in(&mut state, &order, reply.partitions, payload, now);
+                let throttled_until = now + Duration::from_millis(u64::from(reply.throttle_ms));
+                state.parts.finish_request(&planned, throttled_until);
+                self.handle_partitions(&mut state, &planned, reply.partitions, payload, now);
             }
             Err(error) => {
-                state.parts.landed(&order, now);
-                for (id, _) in &order.asked {
-                    if state.parts.is_near(*id) {
-                        self.to_leader(&mut state, *id, now);
+                state.parts.finish_request(&planned, now);
+                for (id, _) in &planned.requested {
+                    if state.parts.is_on_follower(*id) {
+                        self.fall_back_to_leader(&mut state, *id, now);
                     } else {
                         self.failed(&mut state, *id, error.clone(), now);
                     }
                 }
             }
         }
-        self.pump(state);
+        self.send_fetches(state);
     }
 
-    fn take_in(self: &Arc<Self>, state: &mut State, order: &Order, parts: Vec<FetchedPartition>, mut payload: Bytes, now: Instant) {
+    fn handle_partitions(self: &Arc<Self>, state: &mut State, planned: &PlannedFetch, parts: Vec<FetchedPartition>, mut payload: Bytes, now: Instant) {
         let mut woken = false;
-        for (asked, got) in order.asked.iter().zip(parts) {
+        for (requested, got) in planned.requested.iter().zip(parts) {
             let bytes = payload.split_to(got.len as usize);
             match got.failure {
                 None => {
                     // With read-committed, open transactions do not count towards lag.
                     let is_committed = self.limits.isolation.is_committed();
                     let log_end = if is_committed { got.stable_offset.min(got.end_offset) } else { got.end_offset };
-                    let arrived = Arrived { bytes, next: got.next_offset, log_end, aborted: got.aborted };
-                    woken |= state.parts.arrived(*asked, arrived, now);
-                    if state.parts.is_stuck_near(asked.0) {
-                        self.to_leader(state, asked.0, now);
+                    let arrived = PartitionData { bytes, next: got.next_offset, log_end, aborted: got.aborted };
+                    woken |= state.parts.on_data(*requested, arrived, now);
+                    if state.parts.is_follower_stalled(requested.0) {
+                        self.fall_back_to_leader(state, requested.0, now);
                     }
                 }
-                Some(_) if state.parts.is_near(asked.0) => self.to_leader(state, asked.0, now),
-                Some(failure) if failure.code() == Code::OffsetOutOfRange => self.out_of_range(state, asked.0, &failure.message, now),
+                Some(_) if state.parts.is_on_follower(requested.0) => self.fall_back_to_leader(state, requested.0, now),
+                Some(failure) if failure.code() == Code::OffsetOutOfRange => self.out_of_range(state, requested.0, &failure.message, now),
                 // Follow the former leader's hint, which is the most recent information.
-                Some(failure) if redirection(&failure).is_some_and(|there| state.parts.redirect(asked.0, &order.endpoint, &there)) => {}
-                Some(failure) => self.failed(state, asked.0, Error::refused(DOING, failure), now),
+                Some(failure) if redirection(&failure).is_some_and(|there| state.parts.redirect(requested.0, &planned.endpoint, &there)) => {}
+                Some(failure) => self.failed(state, requested.0, Error::refused(DOING, failure), now),
             }
         }
         if woken || state.parts.is_finished() || !state.errors.is_empty() {
@@ -312,10 +312,10 @@ impl Shared {
     }
 
     /// Switches a partition from a failing or stalled follower to its leader.
-    fn to_leader(self: &Arc<Self>, state: &mut State, id: u64, now: Instant) {
+    fn fall_back_to_leader(self: &Arc<Self>, state: &mut State, id: u64, now: Instant) {
         let Some(part) = state.parts.part(id) else { return };
         let topic = Arc::clone(&part.handle.topic);
-        state.parts.rest(id, now + FAILED_PAUSE);
+        state.parts.back_off(id, now + FAILURE_BACKOFF);
         self.find_owners(state, topic);
     }
 
@@ -332,19 +332,19 @@ impl Shared {
         let Some(part) = state.parts.part(id) else { return };
         let topic = Arc::clone(&part.handle.topic);
         let first = part.failed_since.get_or_insert(now);
-        let patience = self.client.api_timeout();
-        let is_over = now.duration_since(*first) >= patience;
+        let timeout = self.client.api_timeout();
+        let timed_out = now.duration_since(*first) >= timeout;
         part.failures += 1;
         let wait = self.client.backoff().after(part.failures).max(error.retry_after());
         let is_moved = matches!(error.code(), Some(Code::NotOwner | Code::UnknownTopic)) || error.code().is_none();
-        let passes = error.is_retryable() || error.code() == Some(Code::UnknownTopic) && part.failures <= 3;
-        if is_over || !passes {
+        let is_transient = error.is_retryable() || error.code() == Some(Code::UnknownTopic) && part.failures <= 3;
+        if timed_out || !is_transient {
             part.failed_since = None;
             state.errors.push_back(error);
             state.wake_reader();
-            state.parts.rest(id, now + FAILED_PAUSE);
+            state.parts.back_off(id, now + FAILURE_BACKOFF);
         } else {
-            state.parts.rest(id, now + wait);
+            state.parts.back_off(id, now + wait);
         }
         if is_moved {
             self.find_owners(state, topic);
@@ -356,16 +356,16 @@ impl Shared {
         let mut state = self.lock();
         state.refreshing.remove(&topic);
         if let Ok(meta) = refreshed {
-            state.parts.moved(&topic, &meta.owners);
+            state.parts.update_owners(&topic, &meta.owners);
         }
-        self.pump(state);
+        self.send_fetches(state);
     }
 
     /// Applies the offset reset policy to a partition whose offset is out of range.
     fn out_of_range(self: &Arc<Self>, state: &mut State, id: u64, why: &str, now: Instant) {
         let Some(part) = state.parts.part(id) else { return };
         let handle = Arc::clone(&part.handle);
-        state.parts.rest(id, now + FAILED_PAUSE);
+        state.parts.back_off(id, now + FAILURE_BACKOFF);
         match self.reset.spec() {
             None => {
                 let (topic, partition) = (handle.topic.to_string(), handle.partition);
@@ -384,7 +384,7 @@ impl Shared {
                             state.wake_reader();
                         }
                     }
-                    shared.pump(state);
+                    shared.send_fetches(state);
                 });
             }
         }
@@ -392,18 +392,18 @@ impl Shared {
 }
 
 /// Validates a fetch response against its request.
-fn check(order: &Order, reply: &FetchReply, payload: &Bytes) -> Result<()> {
-    let senseless = |what: String| Error::Protocol { doing: DOING.into(), endpoint: order.endpoint.to_string(), what };
-    if reply.partitions.len() != order.asked.len() {
-        return Err(senseless(format!("requested {} partitions, received {}", order.asked.len(), reply.partitions.len())));
+fn check(planned: &PlannedFetch, reply: &FetchReply, payload: &Bytes) -> Result<()> {
+    let malformed = |what: String| Error::Protocol { doing: DOING.into(), endpoint: planned.endpoint.to_string(), what };
+    if reply.partitions.len() != planned.requested.len() {
+        return Err(malformed(format!("requested {} partitions, received {}", planned.requested.len(), reply.partitions.len())));
     }
-    let said: u64 = reply.partitions.iter().map(|p| u64::from(p.len)).sum();
-    if said != payload.len() as u64 {
-        return Err(senseless(format!("response declares {said} bytes of batches but contains {}", payload.len())));
+    let declared: u64 = reply.partitions.iter().map(|p| u64::from(p.len)).sum();
+    if declared != payload.len() as u64 {
+        return Err(malformed(format!("response declares {declared} bytes of batches but contains {}", payload.len())));
     }
-    for ((_, asked), got) in order.asked.iter().zip(&reply.partitions) {
-        if got.failure.is_none() && got.next_offset < *asked {
-            return Err(senseless(format!("requested offset {asked}, but the returned next offset is {}", got.next_offset)));
+    for ((_, requested), got) in planned.requested.iter().zip(&reply.partitions) {
+        if got.failure.is_none() && got.next_offset < *requested {
+            return Err(malformed(format!("requested offset {requested}, but the returned next offset is {}", got.next_offset)));
         }
     }
     Ok(())

@@ -33,7 +33,7 @@ const REDIRECTS_MAX: u32 = 3;
 const REQUEST_PARTS_MAX: usize = 1_000;
 
 /// Consecutive empty responses from a follower after which the fetcher falls back to the leader.
-const NEAR_NOTHING_MAX: u32 = 2;
+const FOLLOWER_EMPTY_FETCHES_MAX: u32 = 2;
 
 /// Fetch settings.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct Limits {
     /// Maximum fetch size per partition, in bytes.
     pub(crate) part_bytes_max: usize,
     /// Maximum in-flight requests per core, each on its own connection.
-    pub(crate) strands: usize,
+    pub(crate) concurrency: usize,
     /// Whether partitions are spread over the concurrent requests. Otherwise each request includes all partitions with buffer space.
     pub(crate) spread: bool,
     /// How long the server may wait for records.
@@ -105,7 +105,7 @@ impl Handle {
     }
 
     /// Marks all delivered records as processed.
-    pub(crate) fn process(&self) {
+    pub(crate) fn mark_processed(&self) {
         self.processed.store(self.delivered.load(Ordering::Relaxed), Ordering::Release);
     }
 
@@ -115,7 +115,7 @@ impl Handle {
         (end != 0).then(|| (end - 1).saturating_sub(self.delivered()))
     }
 
-    fn heard_of_end(&self, end: u64) {
+    fn set_end_offset(&self, end: u64) {
         self.end.store(end.saturating_add(1), Ordering::Release);
     }
 
@@ -151,7 +151,7 @@ pub(crate) struct Chunk {
 }
 
 /// One partition's data from a fetch response.
-pub(crate) struct Arrived {
+pub(crate) struct PartitionData {
     pub(crate) bytes: Bytes,
     /// Offset after the range that the data covers.
     pub(crate) next: u64,
@@ -164,17 +164,17 @@ pub(crate) struct Part {
     pub(crate) handle: Arc<Handle>,
     owner: Arc<str>,
     /// Number of consecutive empty responses, if the partition is fetched from a follower.
-    near: Option<u32>,
+    follower_empty_fetches: Option<u32>,
     next: u64,
     end: Option<u64>,
     chunks: VecDeque<Chunk>,
-    waiting_bytes: usize,
-    flying: bool,
-    listed: bool,
+    buffered_bytes: usize,
+    in_flight: bool,
+    queued: bool,
     paused: bool,
     /// Number of chunks skipped in the ready queue while paused.
-    held: usize,
-    resting: Option<Instant>,
+    deferred_chunks: usize,
+    retry_at: Option<Instant>,
     pub(crate) failures: u32,
     pub(crate) failed_since: Option<Instant>,
 }
@@ -187,11 +187,11 @@ impl Part {
 
 /// A planned fetch request.
 #[derive(Debug)]
-pub(crate) struct Order {
+pub(crate) struct PlannedFetch {
     pub(crate) endpoint: Arc<str>,
-    pub(crate) strand: usize,
+    pub(crate) slot: usize,
     /// The handle id and fetch offset of each partition.
-    pub(crate) asked: Vec<(u64, u64)>,
+    pub(crate) requested: Vec<(u64, u64)>,
 }
 
 #[derive(Default)]
@@ -199,7 +199,7 @@ struct Owner {
     idle: VecDeque<u64>,
     /// Connection slots with a request in flight.
     busy: BTreeSet<usize>,
-    silent_until: Option<Instant>,
+    throttled_until: Option<Instant>,
     parts: usize,
 }
 
@@ -208,14 +208,14 @@ pub(crate) struct Parts {
     limits: Limits,
     parts: HashMap<u64, Part>,
     owners: BTreeMap<Arc<str>, Owner>,
-    resting: BTreeSet<(Instant, u64)>,
+    retry_timers: BTreeSet<(Instant, u64)>,
     /// Parts with chunks, one entry per chunk, in the order of arrival.
     ready: VecDeque<u64>,
 }
 
 impl Parts {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { limits, parts: HashMap::new(), owners: BTreeMap::new(), resting: BTreeSet::new(), ready: VecDeque::new() }
+        Self { limits, parts: HashMap::new(), owners: BTreeMap::new(), retry_timers: BTreeSet::new(), ready: VecDeque::new() }
     }
 
     pub(crate) fn part(&mut self, id: u64) -> Option<&mut Part> {
@@ -227,47 +227,47 @@ impl Parts {
     }
 
     /// Adds a partition that is fetched from a follower.
-    pub(crate) fn add_near(&mut self, handle: Arc<Handle>, replica: Arc<str>, from: u64, end: Option<u64>) {
+    pub(crate) fn add_from_follower(&mut self, handle: Arc<Handle>, replica: Arc<str>, from: u64, end: Option<u64>) {
         self.add_at(handle, replica, Some(0), (from, end));
     }
 
     /// Whether a partition is fetched from a follower.
-    pub(crate) fn is_near(&self, id: u64) -> bool {
-        self.parts.get(&id).is_some_and(|part| part.near.is_some())
+    pub(crate) fn is_on_follower(&self, id: u64) -> bool {
+        self.parts.get(&id).is_some_and(|part| part.follower_empty_fetches.is_some())
     }
 
     /// Whether a partition's follower has returned too many consecutive empty responses.
-    pub(crate) fn is_stuck_near(&self, id: u64) -> bool {
-        self.parts.get(&id).is_some_and(|part| part.near.is_some_and(|nothing| nothing >= NEAR_NOTHING_MAX))
+    pub(crate) fn is_follower_stalled(&self, id: u64) -> bool {
+        self.parts.get(&id).is_some_and(|part| part.follower_empty_fetches.is_some_and(|count| count >= FOLLOWER_EMPTY_FETCHES_MAX))
     }
 
-    fn add_at(&mut self, handle: Arc<Handle>, owner: Arc<str>, near: Option<u32>, (from, end): (u64, Option<u64>)) {
+    fn add_at(&mut self, handle: Arc<Handle>, owner: Arc<str>, follower: Option<u32>, (from, end): (u64, Option<u64>)) {
         let id = handle.id;
         self.owners.entry(Arc::clone(&owner)).or_default().parts += 1;
         let part = Part {
             handle,
             owner,
-            near,
+            follower_empty_fetches: follower,
             next: from,
             end,
             chunks: VecDeque::new(),
-            waiting_bytes: 0,
-            flying: false,
-            listed: false,
+            buffered_bytes: 0,
+            in_flight: false,
+            queued: false,
             paused: false,
-            held: 0,
-            resting: None,
+            deferred_chunks: 0,
+            retry_at: None,
             failures: 0,
             failed_since: None,
         };
         self.parts.insert(id, part);
-        self.list(id);
+        self.enqueue(id);
     }
 
     pub(crate) fn remove(&mut self, id: u64) {
         let Some(part) = self.parts.remove(&id) else { return };
-        if let Some(at) = part.resting {
-            self.resting.remove(&(at, id));
+        if let Some(at) = part.retry_at {
+            self.retry_timers.remove(&(at, id));
         }
         self.ready.retain(|other| *other != id);
         if let Some(owner) = self.owners.get_mut(&part.owner) {
@@ -281,9 +281,9 @@ impl Parts {
             part.paused = paused;
             part.handle.paused.store(paused, Ordering::Release);
             if !paused {
-                self.ready.extend(std::iter::repeat_n(id, std::mem::take(&mut part.held)));
+                self.ready.extend(std::iter::repeat_n(id, std::mem::take(&mut part.deferred_chunks)));
             }
-            self.list(id);
+            self.enqueue(id);
         }
     }
 
@@ -291,10 +291,10 @@ impl Parts {
     pub(crate) fn reposition(&mut self, id: u64, next: u64) {
         if let Some(part) = self.parts.get_mut(&id) {
             part.next = next;
-            if let Some(at) = part.resting.take() {
-                self.resting.remove(&(at, id));
+            if let Some(at) = part.retry_at.take() {
+                self.retry_timers.remove(&(at, id));
             }
-            self.list(id);
+            self.enqueue(id);
         }
     }
 
@@ -302,14 +302,14 @@ impl Parts {
     pub(crate) fn refetch(&mut self, id: u64, until: Instant) {
         let Some(part) = self.parts.get_mut(&id) else { return };
         part.chunks.clear();
-        (part.waiting_bytes, part.held) = (0, 0);
+        (part.buffered_bytes, part.deferred_chunks) = (0, 0);
         part.next = part.handle.delivered();
         self.ready.retain(|other| *other != id);
-        self.rest(id, until);
+        self.back_off(id, until);
     }
 
     /// Updates the owners of a topic's partitions.
-    pub(crate) fn moved(&mut self, topic: &str, owners: &[Arc<str>]) {
+    pub(crate) fn update_owners(&mut self, topic: &str, owners: &[Arc<str>]) {
         let owner = |part: &Part| owners.get(part.handle.partition as usize).filter(|owner| **owner != part.owner).cloned();
         let of_topic = self.parts.iter().filter(|(_, part)| &*part.handle.topic == topic);
         let moved: Vec<(u64, Arc<str>)> = of_topic.filter_map(|(id, part)| Some((*id, owner(part)?))).collect();
@@ -317,22 +317,22 @@ impl Parts {
             self.move_to(id, &owner);
         }
         // Resume partitions that were fetched from a follower and were waiting for this metadata.
-        let near: Vec<u64> = self.parts.iter().filter(|(_, p)| &*p.handle.topic == topic && p.near.is_some()).map(|(id, _)| *id).collect();
-        for id in near {
+        let follower: Vec<u64> = self.parts.iter().filter(|(_, p)| &*p.handle.topic == topic && p.follower_empty_fetches.is_some()).map(|(id, _)| *id).collect();
+        for id in follower {
             if let Some(part) = self.parts.get_mut(&id) {
-                part.near = None;
-                Self::hurry(&mut self.resting, part);
+                part.follower_empty_fetches = None;
+                Self::cancel_backoff(&mut self.retry_timers, part);
             }
         }
     }
 
     /// Ends a partition's backoff.
-    fn hurry(resting: &mut BTreeSet<(Instant, u64)>, part: &mut Part) {
-        if let Some(at) = part.resting {
+    fn cancel_backoff(retry_timers: &mut BTreeSet<(Instant, u64)>, part: &mut Part) {
+        if let Some(at) = part.retry_at {
             let now = Instant::now().min(at);
-            resting.remove(&(at, part.handle.id));
-            resting.insert((now, part.handle.id));
-            part.resting = Some(now);
+            retry_timers.remove(&(at, part.handle.id));
+            retry_timers.insert((now, part.handle.id));
+            part.retry_at = Some(now);
         }
     }
 
@@ -341,7 +341,7 @@ impl Parts {
         let Some(part) = self.parts.get_mut(&id).filter(|part| from != there && part.failures < REDIRECTS_MAX) else { return false };
         part.failures += 1;
         self.move_to(id, there);
-        self.list(id);
+        self.enqueue(id);
         true
     }
 
@@ -354,21 +354,21 @@ impl Parts {
         part.owner = Arc::clone(owner);
         let new = self.owners.entry(Arc::clone(owner)).or_default();
         new.parts += 1;
-        if part.listed {
+        if part.queued {
             new.idle.push_back(id);
         }
         // The backoff applied to the old owner.
-        part.near = None;
-        Self::hurry(&mut self.resting, part);
+        part.follower_empty_fetches = None;
+        Self::cancel_backoff(&mut self.retry_timers, part);
     }
 
     /// Suspends fetching of a partition until `until`.
-    pub(crate) fn rest(&mut self, id: u64, until: Instant) {
+    pub(crate) fn back_off(&mut self, id: u64, until: Instant) {
         if let Some(part) = self.parts.get_mut(&id) {
-            if let Some(at) = part.resting.replace(until) {
-                self.resting.remove(&(at, id));
+            if let Some(at) = part.retry_at.replace(until) {
+                self.retry_timers.remove(&(at, id));
             }
-            self.resting.insert((until, id));
+            self.retry_timers.insert((until, id));
         }
     }
 
@@ -380,53 +380,53 @@ impl Parts {
     }
 
     /// Queues a partition under its owner if it is ready to fetch.
-    fn list(&mut self, id: u64) {
-        let (_, room_bytes) = self.part_bytes();
+    fn enqueue(&mut self, id: u64) {
+        let (_, capacity_bytes) = self.part_bytes();
         let Some(part) = self.parts.get_mut(&id) else { return };
-        let rests = part.flying || part.listed || part.paused || part.resting.is_some();
-        if rests || part.waiting_bytes >= room_bytes || part.is_done() {
+        let blocked = part.in_flight || part.queued || part.paused || part.retry_at.is_some();
+        if blocked || part.buffered_bytes >= capacity_bytes || part.is_done() {
             return;
         }
-        part.listed = true;
+        part.queued = true;
         self.owners.entry(Arc::clone(&part.owner)).or_default().idle.push_back(id);
     }
 
     /// Returns the requests to send now and the time at which to plan again.
-    pub(crate) fn plan(&mut self, now: Instant) -> (Vec<(Order, Fetch)>, Option<Instant>) {
-        while let Some((at, id)) = self.resting.first().copied().filter(|(at, _)| *at <= now) {
-            self.resting.remove(&(at, id));
+    pub(crate) fn plan(&mut self, now: Instant) -> (Vec<(PlannedFetch, Fetch)>, Option<Instant>) {
+        while let Some((at, id)) = self.retry_timers.first().copied().filter(|(at, _)| *at <= now) {
+            self.retry_timers.remove(&(at, id));
             if let Some(part) = self.parts.get_mut(&id) {
-                part.resting = None;
+                part.retry_at = None;
             }
-            self.list(id);
+            self.enqueue(id);
         }
-        let mut again = self.resting.first().map(|(at, _)| *at);
+        let mut wake_at = self.retry_timers.first().map(|(at, _)| *at);
         let (part_bytes, _) = self.part_bytes();
-        let mut orders = Vec::new();
+        let mut planned_fetches = Vec::new();
         for (endpoint, owner) in &mut self.owners {
             if owner.idle.is_empty() {
                 continue;
             }
-            if let Some(until) = owner.silent_until.filter(|t| *t > now) {
-                again = Some(again.map_or(until, |t| t.min(until)));
+            if let Some(until) = owner.throttled_until.filter(|t| *t > now) {
+                wake_at = Some(wake_at.map_or(until, |t| t.min(until)));
                 continue;
             }
-            let each = if self.limits.spread { owner.parts.div_ceil(self.limits.strands).max(1) } else { REQUEST_PARTS_MAX };
-            for strand in 0..self.limits.strands {
-                if owner.idle.is_empty() || !owner.busy.insert(strand) {
+            let each = if self.limits.spread { owner.parts.div_ceil(self.limits.concurrency).max(1) } else { REQUEST_PARTS_MAX };
+            for slot in 0..self.limits.concurrency {
+                if owner.idle.is_empty() || !owner.busy.insert(slot) {
                     continue;
                 }
-                let mut order = Order { endpoint: Arc::clone(endpoint), strand, asked: Vec::new() };
+                let mut planned = PlannedFetch { endpoint: Arc::clone(endpoint), slot, requested: Vec::new() };
                 let mut request = Fetch::default();
                 while let Some(id) = owner.idle.pop_front() {
                     let Some(part) = self.parts.get_mut(&id) else { continue };
-                    part.listed = false;
-                    if part.paused || part.resting.is_some() {
+                    part.queued = false;
+                    if part.paused || part.retry_at.is_some() {
                         continue;
                     }
-                    part.flying = true;
-                    request.any_replica |= part.near.is_some();
-                    order.asked.push((id, part.next));
+                    part.in_flight = true;
+                    request.any_replica |= part.follower_empty_fetches.is_some();
+                    planned.requested.push((id, part.next));
                     request.partitions.push(FetchPartition {
                         topic: part.handle.topic.to_string(),
                         partition: part.handle.partition,
@@ -434,70 +434,70 @@ impl Parts {
                         bytes_max: part_bytes as u32,
                         ..FetchPartition::default()
                     });
-                    if order.asked.len() >= each.min(REQUEST_PARTS_MAX) {
+                    if planned.requested.len() >= each.min(REQUEST_PARTS_MAX) {
                         break;
                     }
                 }
-                if order.asked.is_empty() {
-                    owner.busy.remove(&strand);
+                if planned.requested.is_empty() {
+                    owner.busy.remove(&slot);
                     break;
                 }
                 request.bytes_min = 1;
-                request.bytes_max = (part_bytes * order.asked.len()).min(REQUEST_BYTES_MAX) as u32;
+                request.bytes_max = (part_bytes * planned.requested.len()).min(REQUEST_BYTES_MAX) as u32;
                 request.wait_ms_max = self.limits.wait.as_millis() as u32;
                 request.replay = self.limits.replay;
                 request.committed = self.limits.isolation.is_committed();
-                orders.push((order, request));
+                planned_fetches.push((planned, request));
             }
         }
-        (orders, again)
+        (planned_fetches, wake_at)
     }
 
     /// Marks a request as finished, successfully or not, and throttles its endpoint until `throttled_until`.
-    pub(crate) fn landed(&mut self, order: &Order, silent_until: Instant) {
-        if let Some(owner) = self.owners.get_mut(&order.endpoint) {
-            owner.busy.remove(&order.strand);
-            owner.silent_until = Some(silent_until);
+    pub(crate) fn finish_request(&mut self, planned: &PlannedFetch, throttled_until: Instant) {
+        if let Some(owner) = self.owners.get_mut(&planned.endpoint) {
+            owner.busy.remove(&planned.slot);
+            owner.throttled_until = Some(throttled_until);
             if owner.parts == 0 && owner.busy.is_empty() {
-                self.owners.remove(&order.endpoint);
+                self.owners.remove(&planned.endpoint);
             }
         }
-        for (id, _) in &order.asked {
+        for (id, _) in &planned.requested {
             if let Some(part) = self.parts.get_mut(id) {
-                part.flying = false;
+                part.in_flight = false;
             }
         }
     }
 
     /// Buffers a partition's fetched batches. Returns true if the reader has a new chunk.
-    pub(crate) fn arrived(&mut self, (id, asked): (u64, u64), arrived: Arrived, now: Instant) -> bool {
-        let Arrived { bytes, next, log_end, aborted } = arrived;
+    pub(crate) fn on_data(&mut self, (id, requested_offset): (u64, u64), arrived: PartitionData, now: Instant) -> bool {
+        let PartitionData { bytes, next, log_end, aborted } = arrived;
         let Some(part) = self.parts.get_mut(&id) else { return false };
-        if asked != part.next {
+        if requested_offset != part.next {
             // Stale response: the fetch offset has changed since the request.
-            self.list(id);
+            self.enqueue(id);
             return false;
         }
         (part.failures, part.failed_since) = (0, None);
-        part.handle.heard_of_end(log_end);
-        let is_news = next > part.next;
-        part.near = part.near.map(|nothing| if is_news { 0 } else { nothing + 1 });
-        if is_news {
+        part.handle.set_end_offset(log_end);
+        let advanced = next > part.next;
+        part.follower_empty_fetches = part.follower_empty_fetches.map(|count| if advanced { 0 } else { count + 1 });
+        if advanced {
             let end = part.end.unwrap_or(u64::MAX);
             let (handle, times) = (Arc::clone(&part.handle), self.limits.times);
             let chunk = Chunk { handle, from: part.next, next: next.min(end), end, bytes, aborted, times };
             part.next = next;
-            part.waiting_bytes += chunk.bytes.len();
+            part.buffered_bytes += chunk.bytes.len();
             part.chunks.push_back(chunk);
             if !self.limits.by_part {
                 self.ready.push_back(id);
             }
         } else if !bytes.is_empty() {
             // The batches did not advance the offset. Back off to avoid refetching them in a busy loop.
-            self.rest(id, now + Duration::from_millis(100));
+            self.back_off(id, now + Duration::from_millis(100));
         }
-        self.list(id);
-        is_news
+        self.enqueue(id);
+        advanced
     }
 
     /// The next chunk of any part.
@@ -505,7 +505,7 @@ impl Parts {
         loop {
             let id = self.ready.pop_front()?;
             match self.parts.get_mut(&id) {
-                Some(part) if part.paused => part.held += 1,
+                Some(part) if part.paused => part.deferred_chunks += 1,
                 _ => return self.take_of(id),
             }
         }
@@ -515,8 +515,8 @@ impl Parts {
     pub(crate) fn take_of(&mut self, id: u64) -> Option<Chunk> {
         let part = self.parts.get_mut(&id)?;
         let chunk = part.chunks.pop_front()?;
-        part.waiting_bytes -= chunk.bytes.len();
-        self.list(id);
+        part.buffered_bytes -= chunk.bytes.len();
+        self.enqueue(id);
         Some(chunk)
     }
 

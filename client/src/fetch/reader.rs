@@ -4,7 +4,7 @@
 
 use super::{
     Chunk, Fetcher, Handle,
-    isolation::GivenUp,
+    isolation::AbortedFilter,
     record::{ConsumerRecord, RecordBatch, damaged},
 };
 use crate::error::{Error, Result};
@@ -16,18 +16,18 @@ use std::{
 };
 
 /// A cursor over the chunk being read.
-pub(crate) struct Open {
+pub(crate) struct ChunkCursor {
     chunk: Chunk,
     /// The batch that is being read.
     records: Option<(Records, u64)>,
     /// Filter for the chunk's aborted transactions.
-    given_up: GivenUp,
+    aborted: AbortedFilter,
 }
 
-impl Open {
+impl ChunkCursor {
     pub(crate) fn new(mut chunk: Chunk) -> Self {
-        let given_up = GivenUp::new(std::mem::take(&mut chunk.aborted));
-        Self { chunk, records: None, given_up }
+        let aborted = AbortedFilter::new(std::mem::take(&mut chunk.aborted));
+        Self { chunk, records: None, aborted }
     }
 
     pub(crate) fn handle(&self) -> &Arc<Handle> {
@@ -57,17 +57,17 @@ impl Open {
             if header.next_offset() <= self.chunk.from {
                 continue;
             }
-            let is_left_out = self.given_up.holds(&header);
-            if is_left_out && header.is_control() {
+            let is_aborted = self.aborted.is_aborted(&header);
+            if is_aborted && header.is_control() {
                 // Missing a corrupt abort marker would skip all later batches of its producer.
                 if let Err(error) = check(&bytes) {
                     return Some(Err(self.fail(header.base_offset, error)));
                 }
                 if let Some(marker) = Marker::of(&bytes, &header) {
-                    self.given_up.end(&header, marker);
+                    self.aborted.on_marker(&header, marker);
                 }
             }
-            if is_left_out || header.is_control() {
+            if is_aborted || header.is_control() {
                 continue;
             }
             if header.base_offset >= self.chunk.end {
@@ -121,27 +121,27 @@ impl Open {
 /// Reads records or batches from a fetcher and tracks the delivered and processed offsets.
 pub(crate) struct Reader {
     pub(crate) fetcher: Arc<Fetcher>,
-    open: Option<Open>,
+    open: Option<ChunkCursor>,
     /// Partially read chunks of paused partitions.
-    aside: Vec<Open>,
+    parked: Vec<ChunkCursor>,
     /// Partitions with delivered records that are not marked as processed yet.
-    handed_out: Vec<Arc<Handle>>,
+    unprocessed: Vec<Arc<Handle>>,
 }
 
 impl Reader {
     pub(crate) fn new(fetcher: Arc<Fetcher>) -> Self {
-        Self { fetcher, open: None, aside: Vec::new(), handed_out: Vec::new() }
+        Self { fetcher, open: None, parked: Vec::new(), unprocessed: Vec::new() }
     }
 
     /// Marks all delivered records as processed.
-    pub(crate) fn process(&mut self) {
-        self.handed_out.drain(..).for_each(|handle| handle.process());
-        self.open.iter().chain(&self.aside).for_each(|open| open.handle().process());
+    pub(crate) fn mark_processed(&mut self) {
+        self.unprocessed.drain(..).for_each(|handle| handle.mark_processed());
+        self.open.iter().chain(&self.parked).for_each(|open| open.handle().mark_processed());
     }
 
     /// The next record; `None` when all partitions were read to their end.
     pub(crate) fn poll_record(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
-        self.poll(cx, Open::next_record)
+        self.poll(cx, ChunkCursor::next_record)
     }
 
     /// Polls for the next batch. A batch that [`Reader::poll_record`] has started is not returned again.
@@ -156,14 +156,14 @@ impl Reader {
         })
     }
 
-    fn poll<T>(&mut self, cx: &mut Context<'_>, mut next: impl FnMut(&mut Open) -> Option<Result<T>>) -> Poll<Option<Result<T>>> {
+    fn poll<T>(&mut self, cx: &mut Context<'_>, mut next: impl FnMut(&mut ChunkCursor) -> Option<Result<T>>) -> Poll<Option<Result<T>>> {
         loop {
             if let Some(paused) = self.open.take_if(|open| open.handle().is_paused()) {
-                self.aside.push(paused);
+                self.parked.push(paused);
             }
-            if self.open.is_none() && !self.aside.is_empty() {
-                let resumed = self.aside.iter().position(|open| !open.handle().is_paused());
-                self.open = resumed.map(|n| self.aside.swap_remove(n));
+            if self.open.is_none() && !self.parked.is_empty() {
+                let resumed = self.parked.iter().position(|open| !open.handle().is_paused());
+                self.open = resumed.map(|n| self.parked.swap_remove(n));
             }
             if let Some(open) = &mut self.open {
                 if !open.handle().is_revoked() {
@@ -179,13 +179,13 @@ impl Reader {
                 }
                 let handle = Arc::clone(open.handle());
                 self.open = None;
-                if self.handed_out.iter().all(|h| h.id != handle.id) {
-                    self.handed_out.push(handle);
+                if self.unprocessed.iter().all(|h| h.id != handle.id) {
+                    self.unprocessed.push(handle);
                 }
                 continue;
             }
             match ready!(self.fetcher.poll_chunk(cx)) {
-                Some(Ok(chunk)) => self.open = Some(Open::new(chunk)),
+                Some(Ok(chunk)) => self.open = Some(ChunkCursor::new(chunk)),
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => return Poll::Ready(None),
             }

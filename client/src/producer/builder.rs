@@ -1,8 +1,8 @@
 //! Producer settings, their defaults, and producer construction.
 
-use super::{Handle, IN_FLIGHT_MAX, Inbox, Producer, RECORD_BYTES_MAX, Shared, lane::Rules, partitioner::Partitioner, sender::Sender};
+use super::{Handle, IN_FLIGHT_MAX, Inbox, Producer, RECORD_BYTES_MAX, Shared, send_queue::SendConfig, partitioner::Partitioner, sender::Sender};
 use crate::{
-    client::{Client, Repeat},
+    client::{Client, RetryPolicy},
     error::Result,
 };
 use millpond_batch::Compression;
@@ -117,12 +117,12 @@ impl ProducerBuilder {
     pub async fn build(self) -> Result<Producer> {
         let producer_id = if self.idempotent && self.acks != Acks::None {
             let reply: InitProducerReply =
-                self.client.ask("requesting a producer id", Kind::InitProducer, &InitProducer {}, Repeat::Freely).await?;
+                self.client.request("requesting a producer id", Kind::InitProducer, &InitProducer {}, RetryPolicy::Always).await?;
             Some(reply.producer_id as i64)
         } else {
             None
         };
-        let rules = Rules {
+        let config = SendConfig {
             in_flight_max: self.in_flight_max,
             linger: self.linger,
             delivery_timeout: self.delivery_timeout,
@@ -134,9 +134,9 @@ impl ProducerBuilder {
             client: self.client,
             partitioner: self.partitioner,
             acks: self.acks,
-            rules,
+            config,
             topics: RwLock::default(),
-            room: Arc::new(Semaphore::new(self.buffer_bytes)),
+            capacity: Arc::new(Semaphore::new(self.buffer_bytes)),
             buffer_bytes: self.buffer_bytes,
             waiting: AtomicUsize::new(0),
             inbox: Mutex::<Inbox>::default(),

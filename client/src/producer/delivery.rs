@@ -123,7 +123,7 @@ impl Future for Delivery {
 }
 
 /// Waits until a batch is acknowledged or has failed.
-pub(crate) async fn decided(done: Arc<Completion>) {
+pub(crate) async fn wait_completed(done: Arc<Completion>) {
     // The outcome is reported through the records' own deliveries.
     let _ = Delivery::new(done, 0).await;
 }

@@ -11,7 +11,7 @@
 
 mod builder;
 mod delivery;
-mod lane;
+mod send_queue;
 mod partitioner;
 mod record;
 mod sender;
@@ -26,7 +26,7 @@ use crate::{
     error::{Error, Result},
     metadata::TopicMeta,
 };
-use lane::{Appended, Lane, Rules};
+use send_queue::{Appended, SendQueue, SendConfig};
 use millpond_batch::Builder;
 use millpond_wire::messages::{Acks, Code};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
@@ -44,7 +44,7 @@ use tokio::sync::{Notify, Semaphore};
 /// Maximum in-flight batches per partition. Equals the server's deduplication window.
 pub const IN_FLIGHT_MAX: usize = 5;
 /// Metadata refresh interval while writes to a partition of the topic are failing.
-const TROUBLED_LOOK: Duration = Duration::from_millis(50);
+const FAILING_REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum record size in bytes, regardless of topic settings. A record must fit in a frame.
 const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -54,14 +54,14 @@ pub(crate) struct Sink {
     id: u64,
     topic: Arc<TopicSink>,
     partition: u32,
-    lane: Mutex<Lane>,
+    queue: Mutex<SendQueue>,
     /// Whether the partition is already in the sender's inbox.
-    listed: AtomicBool,
+    scheduled: AtomicBool,
 }
 
 impl Sink {
-    fn lock(&self) -> MutexGuard<'_, Lane> {
-        self.lane.lock().expect("no code panics while it holds this lock")
+    fn lock(&self) -> MutexGuard<'_, SendQueue> {
+        self.queue.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -74,11 +74,11 @@ pub(crate) struct TopicSink {
     /// The sticky partition for records without a key, and the bytes sent to it.
     sticky: AtomicU32,
     sticky_bytes: AtomicUsize,
-    turn: AtomicU32,
+    round_robin: AtomicU32,
     /// Whether a metadata refresh is in progress.
     refreshing: AtomicBool,
     /// The error for all remaining batches, set once the topic is deleted.
-    gone: OnceLock<Error>,
+    deleted: OnceLock<Error>,
 }
 
 type Sinks = Arc<(Arc<TopicSink>, Vec<Arc<Sink>>)>;
@@ -87,9 +87,9 @@ pub(crate) struct Shared {
     client: Client,
     partitioner: Partitioner,
     acks: Acks,
-    rules: Rules,
+    config: SendConfig,
     topics: RwLock<HashMap<Box<str>, Sinks>>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     buffer_bytes: usize,
     /// Number of callers waiting for buffer capacity. Lingering is disabled while there are any.
     waiting: AtomicUsize,
@@ -110,7 +110,7 @@ pub(crate) struct Shared {
 pub(crate) struct Inbox {
     sinks: Vec<Arc<Sink>>,
     /// Endpoints that requested throttling, with the duration.
-    silences: Vec<(Arc<str>, Duration)>,
+    throttles: Vec<(Arc<str>, Duration)>,
     /// Whether the sender task has exited.
     ended: bool,
 }
@@ -149,7 +149,7 @@ impl Drop for Handle {
 
 impl std::fmt::Debug for Producer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Producer").field("config", &self.handle.shared.rules).finish_non_exhaustive()
+        f.debug_struct("Producer").field("config", &self.handle.shared.config).finish_non_exhaustive()
     }
 }
 
@@ -164,12 +164,12 @@ impl Producer {
     /// If the topic or partition does not exist, the record is too large, or the producer is closed. The record is not sent in these cases.
     pub async fn send(&self, record: ProducerRecord<'_>) -> Result<Delivery> {
         let shared = &self.handle.shared;
-        let mut prepaid = Prepaid { room: &shared.room, bytes: 0 };
+        let mut reserved = Reservation { capacity: &shared.capacity, bytes: 0 };
         loop {
-            match shared.append(&record, &mut prepaid.bytes)? {
+            match shared.append(&record, &mut reserved.bytes)? {
                 Append::Done(delivery) => return Ok(delivery),
-                Append::Room(bytes) => shared.wait_room(bytes, &mut prepaid).await,
-                Append::Topic => {
+                Append::NeedsMemory(bytes) => shared.wait_for_capacity(bytes, &mut reserved).await,
+                Append::NeedsMetadata => {
                     let topic = shared.client.topic(record.topic).await?;
                     shared.add_topic(&topic);
                 }
@@ -183,10 +183,10 @@ impl Producer {
     /// As [`Producer::send`].
     pub fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Option<Delivery>> {
         let shared = &self.handle.shared;
-        let mut prepaid = Prepaid { room: &shared.room, bytes: 0 };
-        match shared.append(record, &mut prepaid.bytes)? {
+        let mut reserved = Reservation { capacity: &shared.capacity, bytes: 0 };
+        match shared.append(record, &mut reserved.bytes)? {
             Append::Done(delivery) => Ok(Some(delivery)),
-            Append::Room(_) | Append::Topic => Ok(None),
+            Append::NeedsMemory(_) | Append::NeedsMetadata => Ok(None),
         }
     }
 
@@ -229,7 +229,7 @@ impl Producer {
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         let shared = &self.handle.shared;
-        shared.buffer_bytes.saturating_sub(shared.room.available_permits())
+        shared.buffer_bytes.saturating_sub(shared.capacity.available_permits())
     }
 }
 
@@ -237,20 +237,20 @@ impl Producer {
 enum Append {
     Done(Delivery),
     /// This many bytes must be reserved in total.
-    Room(usize),
+    NeedsMemory(usize),
     /// The topic's metadata must be fetched first.
-    Topic,
+    NeedsMetadata,
 }
 
 /// Buffer memory that is reserved but not yet charged to a batch. The remainder is released on drop.
-struct Prepaid<'a> {
-    room: &'a Semaphore,
+struct Reservation<'a> {
+    capacity: &'a Semaphore,
     bytes: usize,
 }
 
-impl Drop for Prepaid<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.room.add_permits(self.bytes);
+        self.capacity.add_permits(self.bytes);
     }
 }
 
@@ -259,12 +259,12 @@ fn now_ms() -> i64 {
 }
 
 impl Shared {
-    fn append(&self, record: &ProducerRecord<'_>, prepaid: &mut usize) -> Result<Append> {
+    fn append(&self, record: &ProducerRecord<'_>, reserved: &mut usize) -> Result<Append> {
         if self.closing.load(Ordering::Acquire) {
             return Err(Error::Closed("producer"));
         }
         let topics = self.topics.read().expect("no code panics while it holds this lock");
-        let Some((topic, sinks)) = topics.get(record.topic).map(|s| &**s) else { return Ok(Append::Topic) };
+        let Some((topic, sinks)) = topics.get(record.topic).map(|s| &**s) else { return Ok(Append::NeedsMetadata) };
         let len = Builder::record_len_max(record.key, record.value, &record.headers);
         let limit = RECORD_BYTES_MAX.min(self.buffer_bytes);
         if len > limit {
@@ -275,24 +275,24 @@ impl Shared {
             return Err(Error::Invalid(format!("{} has {} partitions, there is no {partition}", record.topic, sinks.len())));
         };
         let timestamp = record.timestamp_ms.unwrap_or_else(now_ms);
-        let rules = &self.rules;
-        let batch_bytes = rules.batch_bytes.min(topic.batch_bytes);
-        let (done, index, attend) = loop {
-            let appended = sink.lock().append(rules, batch_bytes, Instant::now, len, prepaid, |builder| {
+        let config = &self.config;
+        let batch_bytes = config.batch_bytes.min(topic.batch_bytes);
+        let (done, index, wake_sender) = loop {
+            let appended = sink.lock().append(config, batch_bytes, Instant::now, len, reserved, |builder| {
                 builder.append(timestamp, record.key, record.value, &record.headers);
             });
             match appended {
-                Appended::Done { done, index, attend } => break (done, index, attend),
-                Appended::Charge(bytes) => {
+                Appended::Done { done, index, wake_sender } => break (done, index, wake_sender),
+                Appended::NeedsMemory(bytes) => {
                     // Fast path: reserve free memory without waiting.
-                    let Ok(permit) = self.room.try_acquire_many((bytes - *prepaid) as u32) else { return Ok(Append::Room(bytes)) };
+                    let Ok(permit) = self.capacity.try_acquire_many((bytes - *reserved) as u32) else { return Ok(Append::NeedsMemory(bytes)) };
                     permit.forget();
-                    *prepaid = bytes;
+                    *reserved = bytes;
                 }
             }
         };
-        if attend {
-            self.list(sink);
+        if wake_sender {
+            self.schedule(sink);
         }
         Ok(Append::Done(Delivery::new(done, index)))
     }
@@ -304,26 +304,26 @@ impl Shared {
         match (&self.partitioner, record.key) {
             (Partitioner::Key, Some(key)) => partition_of_key(key, partitions),
             (Partitioner::Key, None) => {
-                if topic.sticky_bytes.fetch_add(len, Ordering::Relaxed) > topic.batch_bytes.min(self.rules.batch_bytes) {
+                if topic.sticky_bytes.fetch_add(len, Ordering::Relaxed) > topic.batch_bytes.min(self.config.batch_bytes) {
                     topic.sticky_bytes.store(len, Ordering::Relaxed);
                     topic.sticky.fetch_add(1, Ordering::Relaxed);
                 }
                 topic.sticky.load(Ordering::Relaxed) % partitions
             }
-            (Partitioner::RoundRobin, _) => topic.turn.fetch_add(1, Ordering::Relaxed) % partitions,
+            (Partitioner::RoundRobin, _) => topic.round_robin.fetch_add(1, Ordering::Relaxed) % partitions,
             (Partitioner::Custom(choose), key) => choose(Choice { topic: record.topic, key, value: record.value, partitions }) % partitions,
         }
     }
 
     /// Waits for memory.
-    async fn wait_room(&self, bytes: usize, prepaid: &mut Prepaid<'_>) {
+    async fn wait_for_capacity(&self, bytes: usize, reserved: &mut Reservation<'_>) {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         // The guard decrements the count even if the wait is cancelled.
-        let _out = CountOut(&self.waiting);
+        let _guard = WaiterGuard(&self.waiting);
         self.wake.notify_one();
-        if let Ok(permit) = self.room.acquire_many(bytes.saturating_sub(prepaid.bytes) as u32).await {
+        if let Ok(permit) = self.capacity.acquire_many(bytes.saturating_sub(reserved.bytes) as u32).await {
             permit.forget();
-            prepaid.bytes = bytes;
+            reserved.bytes = bytes;
         }
     }
 
@@ -337,44 +337,44 @@ impl Shared {
         };
         let (mut moved, mut left) = (Vec::new(), BTreeSet::new());
         for (sink, owner) in sinks.iter().zip(&meta.owners) {
-            let mut lane = sink.lock();
-            let before = Arc::clone(&lane.owner);
-            if lane.move_to(owner) {
+            let mut queue = sink.lock();
+            let before = Arc::clone(&queue.owner);
+            if queue.move_to(owner) {
                 moved.push(Arc::clone(sink));
                 left.insert(before);
             }
         }
         let epoch = self.epochs.lock().expect("no code panics while it holds this lock").get(&*meta.name).copied().unwrap_or(0);
         for (partition, owner) in meta.owners.iter().enumerate().skip(sinks.len()) {
-            let lane = Lane::new(Arc::clone(&topic.name), partition as u32, Arc::clone(owner), epoch);
+            let queue = SendQueue::new(Arc::clone(&topic.name), partition as u32, Arc::clone(owner), epoch);
             let id = self.next_sink.fetch_add(1, Ordering::Relaxed);
             let sink =
-                Sink { id, topic: Arc::clone(&topic), partition: partition as u32, lane: Mutex::new(lane), listed: AtomicBool::new(false) };
+                Sink { id, topic: Arc::clone(&topic), partition: partition as u32, queue: Mutex::new(queue), scheduled: AtomicBool::new(false) };
             sinks.push(Arc::new(sink));
         }
         if !sinks.is_empty() {
             topics.insert((*meta.name).into(), Arc::new((topic, sinks)));
         }
         drop(topics);
-        moved.iter().for_each(|sink| self.list(sink));
-        left.iter().for_each(|endpoint| self.client.leave(endpoint, client::Lane::Produce));
+        moved.iter().for_each(|sink| self.schedule(sink));
+        left.iter().for_each(|endpoint| self.client.abort_reconnect(endpoint, client::ConnKind::Produce));
     }
 
     /// Whether any partition of a topic has pending batches and no acknowledgement since its last failure.
-    fn is_troubled(&self, topic: &Arc<TopicSink>) -> bool {
+    fn has_failing_partition(&self, topic: &Arc<TopicSink>) -> bool {
         let topics = self.topics.read().expect("no code panics while it holds this lock");
         let known = topics.get(&*topic.name).filter(|known| Arc::ptr_eq(&known.0, topic)).cloned();
         drop(topics);
         let waits = |sink: &Arc<Sink>| {
-            let lane = sink.lock();
-            lane.failures > 0 && !lane.is_idle()
+            let queue = sink.lock();
+            queue.failures > 0 && !queue.is_idle()
         };
         known.is_some_and(|known| known.1.iter().any(waits))
     }
 
     /// Schedules a partition for the sender task.
-    fn list(&self, sink: &Arc<Sink>) {
-        if sink.listed.swap(true, Ordering::AcqRel) {
+    fn schedule(&self, sink: &Arc<Sink>) {
+        if sink.scheduled.swap(true, Ordering::AcqRel) {
             return;
         }
         let mut inbox = self.inbox();
@@ -385,9 +385,9 @@ impl Shared {
         }
         drop(inbox);
         // The sender found all queues idle and exited before this append.
-        sink.listed.store(false, Ordering::Release);
-        let (decided, freed) = sink.lock().fail_all(&Error::Closed("producer"));
-        self.conclude(decided, freed);
+        sink.scheduled.store(false, Ordering::Release);
+        let (finished, freed) = sink.lock().fail_all(&Error::Closed("producer"));
+        self.complete_batches(finished, freed);
     }
 
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
@@ -396,7 +396,7 @@ impl Shared {
 
     fn take_inbox(&self) -> Inbox {
         let mut inbox = self.inbox();
-        Inbox { sinks: std::mem::take(&mut inbox.sinks), silences: std::mem::take(&mut inbox.silences), ended: inbox.ended }
+        Inbox { sinks: std::mem::take(&mut inbox.sinks), throttles: std::mem::take(&mut inbox.throttles), ended: inbox.ended }
     }
 
     fn all_sinks(&self) -> Vec<Arc<Sink>> {
@@ -435,10 +435,10 @@ impl Shared {
                     Err(error) => tracing::debug!(topic = %topic.name, %error, "metadata refresh failed"),
                 }
                 // Keep polling, so that a new leader is found without waiting for the next retry.
-                if shared.inbox().ended || !shared.is_troubled(&topic) {
+                if shared.inbox().ended || !shared.has_failing_partition(&topic) {
                     break;
                 }
-                tokio::time::sleep(TROUBLED_LOOK).await;
+                tokio::time::sleep(FAILING_REFRESH_INTERVAL).await;
             }
             topic.refreshing.store(false, Ordering::Release);
         });
@@ -464,10 +464,10 @@ impl Shared {
         drop(topics);
         self.client.forget_topic(&topic.name);
         // In-flight batches fail when their responses arrive.
-        let error = topic.gone.get_or_init(|| error.clone());
+        let error = topic.deleted.get_or_init(|| error.clone());
         for sink in &sinks.1 {
-            let (decided, freed) = sink.lock().fail_all(error);
-            self.conclude(decided, freed);
+            let (finished, freed) = sink.lock().fail_all(error);
+            self.complete_batches(finished, freed);
         }
     }
 
@@ -477,25 +477,25 @@ impl Shared {
     }
 
     async fn flush(&self) -> Result<()> {
-        let mut undecided = Vec::new();
+        let mut pending = Vec::new();
         for sink in self.all_sinks() {
             let batches = sink.lock().flush();
             if !batches.is_empty() {
-                self.list(&sink);
-                undecided.extend(batches);
+                self.schedule(&sink);
+                pending.extend(batches);
             }
         }
-        for batch in undecided {
-            delivery::decided(batch).await;
+        for batch in pending {
+            delivery::wait_completed(batch).await;
         }
         let failure = self.failure.lock().expect("no code panics while it holds this lock").take();
         failure.map_or(Ok(()), Err)
     }
 
     /// Completes the deliveries of finished batches and frees their memory.
-    fn conclude(&self, decided: impl IntoIterator<Item = lane::Decided>, freed: usize) {
-        self.room.add_permits(freed);
-        for lane::Decided { done, outcome } in decided {
+    fn complete_batches(&self, finished: impl IntoIterator<Item = send_queue::Finished>, freed: usize) {
+        self.capacity.add_permits(freed);
+        for send_queue::Finished { done, outcome } in finished {
             if let Err(error) = &outcome {
                 self.failure.lock().expect("no code panics while it holds this lock").get_or_insert_with(|| error.clone());
             }
@@ -504,9 +504,9 @@ impl Shared {
     }
 }
 
-struct CountOut<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl Drop for CountOut<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -520,9 +520,9 @@ impl TopicSink {
             batch_bytes: meta.batch_bytes_max,
             sticky: AtomicU32::new(SmallRng::from_os_rng().random()),
             sticky_bytes: AtomicUsize::new(0),
-            turn: AtomicU32::new(0),
+            round_robin: AtomicU32::new(0),
             refreshing: AtomicBool::new(false),
-            gone: OnceLock::new(),
+            deleted: OnceLock::new(),
         }
     }
 }

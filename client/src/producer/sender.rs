@@ -4,11 +4,11 @@
 
 use super::{
     Inbox, Shared, Sink,
-    lane::{Batch, Next, Outcome},
+    send_queue::{Batch, Next, Outcome},
 };
 use crate::{
     client,
-    conn::{Broken, Conn, Sent},
+    conn::{ConnError, Conn, Sent},
     error::Error,
     metadata::redirection,
     producer::delivery::Acked,
@@ -34,7 +34,7 @@ const REFRESH: Duration = Duration::from_secs(300);
 
 /// Batches for one endpoint.
 #[derive(Default)]
-struct Parcel {
+struct EndpointBatches {
     batches: Vec<(Arc<Sink>, Box<Batch>)>,
 }
 
@@ -45,34 +45,34 @@ pub(super) struct Sender {
     timers: BTreeSet<(Instant, u64)>,
     due: HashMap<u64, (Instant, Arc<Sink>)>,
     /// Throttled endpoints and the time at which each throttle ends.
-    silent: HashMap<Arc<str>, Instant>,
+    throttled_until: HashMap<Arc<str>, Instant>,
     refresh_at: Instant,
 }
 
 impl Sender {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let refresh_at = Instant::now() + REFRESH;
-        Self { shared, timers: BTreeSet::new(), due: HashMap::new(), silent: HashMap::new(), refresh_at }
+        Self { shared, timers: BTreeSet::new(), due: HashMap::new(), throttled_until: HashMap::new(), refresh_at }
     }
 
     /// Runs until the producer is closed and all batches have completed.
     pub(super) async fn run(mut self) {
         let mut closing = false;
         loop {
-            let Inbox { sinks, silences, .. } = self.shared.take_inbox();
+            let Inbox { sinks, throttles, .. } = self.shared.take_inbox();
             let now = Instant::now();
-            for (endpoint, silence) in silences {
-                let until = self.silent.entry(endpoint).or_insert(now);
-                *until = (*until).max(now + silence);
+            for (endpoint, throttle) in throttles {
+                let until = self.throttled_until.entry(endpoint).or_insert(now);
+                *until = (*until).max(now + throttle);
             }
             if !closing && self.shared.closing.load(Ordering::Acquire) {
                 closing = true;
-                self.shared.all_sinks().iter().for_each(|sink| self.shared.list(sink));
-                sinks.iter().for_each(|sink| sink.listed.store(false, Ordering::Release));
-                sinks.iter().for_each(|sink| self.shared.list(sink));
+                self.shared.all_sinks().iter().for_each(|sink| self.shared.schedule(sink));
+                sinks.iter().for_each(|sink| sink.scheduled.store(false, Ordering::Release));
+                sinks.iter().for_each(|sink| self.shared.schedule(sink));
                 continue;
             }
-            self.look(sinks, now, closing);
+            self.send_ready(sinks, now, closing);
             if closing && self.shared.end_if_idle() {
                 return;
             }
@@ -92,43 +92,43 @@ impl Sender {
     }
 
     /// Polls the scheduled queues and those with expired timers, and sends the ready batches.
-    fn look(&mut self, listed: Vec<Arc<Sink>>, now: Instant, closing: bool) {
+    fn send_ready(&mut self, scheduled: Vec<Arc<Sink>>, now: Instant, closing: bool) {
         // Skip lingering while a caller is waiting for memory.
         let all = if self.shared.waiting.load(Ordering::Acquire) > 0 { self.shared.all_sinks() } else { Vec::new() };
-        let hurry = closing || !all.is_empty();
-        let mut parcels = BTreeMap::new();
-        for sink in listed {
-            sink.listed.store(false, Ordering::Release);
-            self.attend(&sink, now, hurry, &mut parcels);
+        let skip_linger = closing || !all.is_empty();
+        let mut by_endpoint = BTreeMap::new();
+        for sink in scheduled {
+            sink.scheduled.store(false, Ordering::Release);
+            self.poll_queue(&sink, now, skip_linger, &mut by_endpoint);
         }
         for sink in all {
-            self.attend(&sink, now, hurry, &mut parcels);
+            self.poll_queue(&sink, now, skip_linger, &mut by_endpoint);
         }
         while let Some((at, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.remove(&(at, id));
             if let Some((_, sink)) = self.due.remove(&id) {
-                self.attend(&sink, now, hurry, &mut parcels);
+                self.poll_queue(&sink, now, skip_linger, &mut by_endpoint);
             }
         }
-        for (endpoint, parcel) in parcels {
-            self.post(&endpoint, parcel);
+        for (endpoint, ready) in by_endpoint {
+            self.send_batches(&endpoint, ready);
         }
     }
 
     /// Expires overdue batches of one queue and takes those that are ready to send.
-    fn attend(&mut self, sink: &Arc<Sink>, now: Instant, hurry: bool, parcels: &mut BTreeMap<Arc<str>, Parcel>) {
-        let rules = &self.shared.rules;
-        let mut lane = sink.lock();
-        let (late, freed) = lane.expire(rules, now);
-        let mut again = lane.deadline(rules);
-        let mut sooner = |t: Instant| again = Some(again.map_or(t, |a: Instant| a.min(t)));
-        match self.silent.get(&lane.owner).copied() {
+    fn poll_queue(&mut self, sink: &Arc<Sink>, now: Instant, skip_linger: bool, by_endpoint: &mut BTreeMap<Arc<str>, EndpointBatches>) {
+        let config = &self.shared.config;
+        let mut queue = sink.lock();
+        let (late, freed) = queue.expire(config, now);
+        let mut wake_at = queue.deadline(config);
+        let mut sooner = |t: Instant| wake_at = Some(wake_at.map_or(t, |a: Instant| a.min(t)));
+        match self.throttled_until.get(&queue.owner).copied() {
             Some(until) if until > now => sooner(until),
             _ => loop {
-                match lane.next(rules, now, hurry) {
+                match queue.next(config, now, skip_linger) {
                     Next::Send(batch) => {
-                        sooner(now + rules.delivery_timeout);
-                        parcels.entry(Arc::clone(&lane.owner)).or_default().batches.push((Arc::clone(sink), batch));
+                        sooner(now + config.delivery_timeout);
+                        by_endpoint.entry(Arc::clone(&queue.owner)).or_default().batches.push((Arc::clone(sink), batch));
                     }
                     Next::Wait(until) => {
                         sooner(until);
@@ -138,16 +138,16 @@ impl Sender {
                 }
             },
         }
-        lane.check(rules);
-        drop(lane);
-        self.shared.conclude(late, freed);
-        if let Some(again) = again {
-            self.look_again(sink, again);
+        queue.check(config);
+        drop(queue);
+        self.shared.complete_batches(late, freed);
+        if let Some(wake_at) = wake_at {
+            self.set_timer(sink, wake_at);
         }
     }
 
     /// Schedules a poll of a queue no later than `at`. An earlier poll is harmless.
-    fn look_again(&mut self, sink: &Arc<Sink>, at: Instant) {
+    fn set_timer(&mut self, sink: &Arc<Sink>, at: Instant) {
         match self.due.get(&sink.id) {
             Some((known, _)) if *known <= at => return,
             Some((known, _)) => {
@@ -160,24 +160,24 @@ impl Sender {
     }
 
     /// Sends batches to one endpoint, in frames of a bounded size.
-    fn post(&mut self, endpoint: &Arc<str>, parcel: Parcel) {
-        let conn = self.shared.client.conn(endpoint, client::Lane::Produce);
-        let mut frame = Draft::default();
-        for (sink, mut batch) in parcel.batches {
+    fn send_batches(&mut self, endpoint: &Arc<str>, ready: EndpointBatches) {
+        let conn = self.shared.client.conn(endpoint, client::ConnKind::Produce);
+        let mut frame = FrameBuilder::default();
+        for (sink, mut batch) in ready.batches {
             let number = batch.number;
             let bytes = match batch.bytes() {
                 Ok(bytes) => bytes,
                 Err(error) => {
                     sink.lock().sent(batch);
                     let error = Error::Invalid(format!("batch compression failed: {error}"));
-                    self.shared.settle(&sink, number, Outcome::Failed(error));
+                    self.shared.on_outcome(&sink, number, Outcome::Failed(error));
                     continue;
                 }
             };
             if frame.bytes + bytes.len() > FRAME_BYTES || frame.sent.len() >= FRAME_BATCHES_MAX {
                 std::mem::take(&mut frame).submit(&self.shared, &conn);
             }
-            batch.frame = Arc::clone(&frame.fate);
+            batch.frame = Arc::clone(&frame.submitted);
             sink.lock().sent(batch);
             frame.bytes += bytes.len();
             let at = ProduceBatch { topic: sink.topic.name.to_string(), partition: sink.partition, len: bytes.len() as u32 };
@@ -191,54 +191,54 @@ impl Sender {
 
 /// A produce frame under construction.
 #[derive(Default)]
-struct Draft {
+struct FrameBuilder {
     message: Produce,
     payload: Vec<Bytes>,
     bytes: usize,
     sent: Vec<(Arc<Sink>, u64)>,
     /// The request handle, set when the frame is submitted.
-    fate: Arc<OnceLock<Sent>>,
+    submitted: Arc<OnceLock<Sent>>,
 }
 
-impl Draft {
+impl FrameBuilder {
     fn submit(mut self, shared: &Arc<Shared>, conn: &Conn) {
         if self.sent.is_empty() {
             return;
         }
         self.message.acks = shared.acks as i32;
         if shared.acks == Acks::None {
-            let unanswered =
-                |(bytes, (sink, number))| Bytes::from_owner(Unanswered { bytes, sink: Some(sink), number, shared: Arc::clone(shared) });
-            let payload: Vec<Bytes> = self.payload.into_iter().zip(self.sent).map(unanswered).collect();
+            let no_ack =
+                |(bytes, (sink, number))| Bytes::from_owner(NoAckBatch { bytes, sink: Some(sink), number, shared: Arc::clone(shared) });
+            let payload: Vec<Bytes> = self.payload.into_iter().zip(self.sent).map(no_ack).collect();
             conn.submit(Kind::Produce, &self.message, &payload, Duration::ZERO, None);
             return;
         }
         let (sent, shared, endpoint) = (self.sent, Arc::clone(shared), Arc::clone(conn.endpoint()));
-        let callback = Box::new(move |replied| shared.replied(&endpoint, sent, replied));
-        let fate = conn.submit(Kind::Produce, &self.message, &self.payload, Duration::ZERO, Some(callback));
+        let callback = Box::new(move |replied| shared.on_response(&endpoint, sent, replied));
+        let submitted = conn.submit(Kind::Produce, &self.message, &self.payload, Duration::ZERO, Some(callback));
         // Cannot fail: the cell is set only here.
-        let _ = self.fate.set(fate);
+        let _ = self.submitted.set(submitted);
     }
 }
 
 /// The bytes of a batch sent with `Acks::None`. The connection drops them once they are written or lost, which completes the batch and frees its memory.
-struct Unanswered {
+struct NoAckBatch {
     bytes: Bytes,
     sink: Option<Arc<Sink>>,
     number: u64,
     shared: Arc<Shared>,
 }
 
-impl AsRef<[u8]> for Unanswered {
+impl AsRef<[u8]> for NoAckBatch {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Unanswered {
+impl Drop for NoAckBatch {
     fn drop(&mut self) {
         if let Some(sink) = self.sink.take() {
-            self.shared.settle(&sink, self.number, Outcome::Acked(Acked { base_offset: None, append_time_ms: None }));
+            self.shared.on_outcome(&sink, self.number, Outcome::Acked(Acked { base_offset: None, append_time_ms: None }));
         }
     }
 }
@@ -247,22 +247,22 @@ const DOING: &str = "delivering records";
 
 impl Shared {
     /// Handles the response to a produce frame, or its connection error.
-    fn replied(self: &Arc<Self>, endpoint: &Arc<str>, sent: Vec<(Arc<Sink>, u64)>, replied: Result<Frame, Broken>) {
-        let reply = replied.map_err(|broken| broken.error(DOING)).and_then(|frame| client::answer::<ProduceReply>(DOING, &frame));
+    fn on_response(self: &Arc<Self>, endpoint: &Arc<str>, sent: Vec<(Arc<Sink>, u64)>, replied: Result<Frame, ConnError>) {
+        let reply = replied.map_err(|broken| broken.error(DOING)).and_then(|frame| client::decode_response::<ProduceReply>(DOING, &frame));
         let reply = reply.and_then(|reply| {
             let (wanted, got) = (sent.len(), reply.results.len());
             let what = || format!("sent {wanted} batches, received {got} results");
-            let senseless = || Error::Protocol { doing: DOING.into(), endpoint: endpoint.to_string(), what: what() };
-            if wanted == got { Ok(reply) } else { Err(senseless()) }
+            let malformed = || Error::Protocol { doing: DOING.into(), endpoint: endpoint.to_string(), what: what() };
+            if wanted == got { Ok(reply) } else { Err(malformed()) }
         });
         match reply {
             Ok(ProduceReply { results, throttle_ms }) => {
                 if throttle_ms > 0 {
-                    self.inbox().silences.push((Arc::clone(endpoint), Duration::from_millis(u64::from(throttle_ms))));
+                    self.inbox().throttles.push((Arc::clone(endpoint), Duration::from_millis(u64::from(throttle_ms))));
                 }
                 for ((sink, number), result) in sent.iter().zip(results) {
                     let outcome = self.outcome(endpoint, sink, result);
-                    self.settle(sink, *number, outcome);
+                    self.on_outcome(sink, *number, outcome);
                 }
             }
             Err(error) => {
@@ -275,12 +275,12 @@ impl Shared {
                     let error = error.clone();
                     let wait = error.retry_after();
                     let outcome = match error.is_retryable() {
-                        _ if self.client.returns_early(&error) => Outcome::Failed(error),
+                        _ if self.client.fails_fast(&error) => Outcome::Failed(error),
                         true if sink.lock().owner != *endpoint => Outcome::Moved(error),
-                        true => Outcome::Again { error, wait },
+                        true => Outcome::Retry { error, wait },
                         false => Outcome::Failed(error),
                     };
-                    self.settle(sink, *number, outcome);
+                    self.on_outcome(sink, *number, outcome);
                 }
             }
         }
@@ -296,31 +296,31 @@ impl Shared {
         match code {
             // Follow the former leader's hint, which is the most recent information.
             Code::NotOwner if there.is_some_and(|there| sink.lock().redirect(endpoint, &there)) => Outcome::Moved(error),
-            Code::OutOfOrderSequence if self.rules.producer_id.is_some() => Outcome::Gap(error),
+            Code::OutOfOrderSequence if self.config.producer_id.is_some() => Outcome::Gap(error),
             // Refresh to confirm that the topic is really gone: cores apply metadata changes at different times.
             Code::NotOwner | Code::UnknownTopic => {
                 self.refresh(&sink.topic);
-                Outcome::Again { wait: error.retry_after(), error }
+                Outcome::Retry { wait: error.retry_after(), error }
             }
-            _ if error.is_retryable() && !self.client.returns_early(&error) => Outcome::Again { wait: error.retry_after(), error },
+            _ if error.is_retryable() && !self.client.fails_fast(&error) => Outcome::Retry { wait: error.retry_after(), error },
             _ => Outcome::Failed(error),
         }
     }
 
     /// Applies the outcome of one batch and reschedules its queue if it has more.
-    pub(super) fn settle(&self, sink: &Arc<Sink>, number: u64, outcome: Outcome) {
-        let mut lane = sink.lock();
+    pub(super) fn on_outcome(&self, sink: &Arc<Sink>, number: u64, outcome: Outcome) {
+        let mut queue = sink.lock();
         let backoff = self.client.backoff();
-        let (decided, freed) = lane.settle(&self.rules, Instant::now(), number, outcome, |failures| backoff.after(failures));
-        let idle = lane.is_idle();
-        drop(lane);
-        self.conclude(decided, freed);
-        if let Some(error) = sink.topic.gone.get() {
-            let (decided, freed) = sink.lock().fail_all(error);
-            self.conclude(decided, freed);
+        let (finished, freed) = queue.on_outcome(&self.config, Instant::now(), number, outcome, |failures| backoff.after(failures));
+        let idle = queue.is_idle();
+        drop(queue);
+        self.complete_batches(finished, freed);
+        if let Some(error) = sink.topic.deleted.get() {
+            let (finished, freed) = sink.lock().fail_all(error);
+            self.complete_batches(finished, freed);
         }
         if !idle || self.closing.load(Ordering::Acquire) {
-            self.list(sink);
+            self.schedule(sink);
         }
     }
 }

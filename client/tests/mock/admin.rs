@@ -41,8 +41,8 @@ async fn manages_topics_groups_and_quotas() {
     admin.delete_records("t", 2, 40).await.expect_err("past the end");
 
     let position = Position { topic: "t".into(), partition: 2, offset: 7, metadata: String::new(), leader_epoch: None };
-    admin.commit_positions("g", vec![position]).await.expect("committed");
-    assert_eq!(admin.positions("g").await.expect("request succeeds").get(&("t".to_owned(), 2)), Some(&7));
+    admin.commit_offsets("g", vec![position]).await.expect("committed");
+    assert_eq!(admin.committed_offsets("g").await.expect("request succeeds").get(&("t".to_owned(), 2)), Some(&7));
     assert_eq!(admin.list_groups().await.expect("listed")[0].group, "g");
     assert_eq!(admin.describe_group("g").await.expect("described").group, "g");
     admin.delete_group("g").await.expect("deleted");

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Upper bound for any wait. Reaching it fails the test.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
     let producer = client.producer().build().await.expect("built");
@@ -29,14 +29,14 @@ async fn produce(client: &Client, partitions: u32, from: usize, to: usize) {
 
 async fn next(consumer: &mut Consumer) -> usize {
     let began = tokio::time::Instant::now();
-    let record = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time").expect("not the end").expect("read");
+    let record = tokio::time::timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("not the end").expect("read");
     // `timeout` polls once more when it expires, which would hide a lost wake-up.
-    assert!(began.elapsed() < PATIENCE, "lost wake-up");
+    assert!(began.elapsed() < TIMEOUT, "lost wake-up");
     std::str::from_utf8(record.value().expect("a value")).expect("text").parse().expect("a number")
 }
 
 async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + TIMEOUT;
     while !done() {
         assert!(tokio::time::Instant::now() < until, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -48,8 +48,8 @@ async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
 async fn consumer_follows_redirect() {
     let mock = Mock::start(3).await;
     mock.topic("t", 1);
-    mock.0.directs.store(true, Ordering::Relaxed);
-    let client = Client::builder().bootstrap(&mock.address()).backoff(2 * PATIENCE, 2 * PATIENCE);
+    mock.0.redirects.store(true, Ordering::Relaxed);
+    let client = Client::builder().bootstrap(&mock.address()).backoff(2 * TIMEOUT, 2 * TIMEOUT);
     let client = client.connect().await.expect("connected");
     let producer = client.producer().build().await.expect("built");
     let mut consumer = client.consumer().topics(["t"]).offset_reset(OffsetReset::Earliest).build().await.expect("built");
@@ -133,7 +133,7 @@ async fn group_resumes_from_committed_offset() {
     let mut consumer = member(&client).await.expect("built");
     assert_eq!(next(&mut consumer).await, 30);
     consumer.close().await.expect("left");
-    assert_eq!(client.admin().positions("g").await.expect("request succeeds").get(&("t".to_owned(), 0)), Some(&30));
+    assert_eq!(client.admin().committed_offsets("g").await.expect("request succeeds").get(&("t".to_owned(), 0)), Some(&30));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,7 +155,7 @@ async fn auto_commit_commits_processed_records() {
         assert_eq!(next(&mut consumer).await, n);
     }
     eventually("four records are committed", || mock.committed("g", "t", 0) == Some(4)).await;
-    let rest = consumer.poll(100, PATIENCE).await.expect("read");
+    let rest = consumer.poll(100, TIMEOUT).await.expect("read");
     assert_eq!(rest.len(), 5);
     eventually("the records before the poll are committed", || mock.committed("g", "t", 0) == Some(5)).await;
     consumer.close().await.expect("left");
@@ -231,7 +231,7 @@ async fn ten_read_and_five_committed(mock: &Mock, client: &Client) -> Consumer {
     for n in 0..10 {
         assert_eq!(next(&mut consumer).await, n);
     }
-    consumer.commit_positions([("t".into(), 0, 5)]).await.expect("committed");
+    consumer.commit_offsets([("t".into(), 0, 5)]).await.expect("committed");
     consumer
 }
 
@@ -246,7 +246,7 @@ async fn removed_member_cannot_commit() {
     });
     mock.forget_members();
     eventually("the assignment is lost", || consumer.assignment().is_empty()).await;
-    let error = consumer.commit_positions([("t".into(), 0, 10)]).await.expect_err("no member");
+    let error = consumer.commit_offsets([("t".into(), 0, 10)]).await.expect_err("no member");
     assert_eq!((error.code(), error.effect()), (Some(Code::UnknownMember), Effect::None));
     assert_eq!(mock.committed("g", "t", 0), Some(5));
 }
@@ -259,11 +259,11 @@ async fn offsets_from_previous_membership_are_not_committed() {
     let joins = mock.count(Kind::FetchOffsets);
     mock.forget_members();
     eventually("it is a member again", || mock.count(Kind::FetchOffsets) > joins && !consumer.assignment().is_empty()).await;
-    let error = consumer.commit_positions([("t".into(), 0, 10)]).await.expect_err("read in the previous membership");
+    let error = consumer.commit_offsets([("t".into(), 0, 10)]).await.expect_err("read in the previous membership");
     assert_eq!(error.code(), Some(Code::UnknownMember));
     assert_eq!(mock.committed("g", "t", 0), Some(5));
     assert_eq!(next(&mut consumer).await, 5);
-    consumer.commit_positions([("t".into(), 0, 6)]).await.expect("committed");
+    consumer.commit_offsets([("t".into(), 0, 6)]).await.expect("committed");
     assert_eq!(mock.committed("g", "t", 0), Some(6));
 }
 
@@ -273,25 +273,25 @@ async fn rejoined_member_resumes_from_last_commit() {
     let mock = Mock::start(1).await;
     let client = client(&mock).await;
     let mut consumer = ten_read_and_five_committed(&mock, &client).await;
-    let (mut commits, mut beats, mut asked) = (0, 0, false);
+    let (mut commits, mut heartbeats, mut fetched_offsets) = (0, 0, false);
     mock.hook(move |_, kind, _, _| match kind {
         // The server still knows the member; only the client considers the membership lost.
         Kind::GroupHeartbeat => {
-            beats += 1;
-            (beats == 1).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
+            heartbeats += 1;
+            (heartbeats == 1).then(|| Fault::Refuse(Failure::new(Code::UnknownMember, "unknown member", "join")))
         }
         Kind::FetchOffsets => {
-            asked = true;
+            fetched_offsets = true;
             None
         }
         // Drop commits until the member fetches its offsets, or has had ample time to.
         Kind::CommitOffsets => {
             commits += 1;
-            (!asked && commits < 40).then_some(Fault::DropBefore)
+            (!fetched_offsets && commits < 40).then_some(Fault::DropBefore)
         }
         _ => None,
     });
-    let committed = consumer.commit_positions([("t".into(), 0, 10)]).await;
+    let committed = consumer.commit_offsets([("t".into(), 0, 10)]).await;
     let joined = mock.count(Kind::FetchOffsets);
     eventually("the committed offsets are fetched", || mock.count(Kind::FetchOffsets) >= joined.max(2)).await;
     eventually("it reads again", || !consumer.assignment().is_empty()).await;

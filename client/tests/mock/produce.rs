@@ -109,7 +109,7 @@ async fn producer_follows_moved_partition() {
 async fn producer_follows_redirect() {
     let mock = Mock::start(3).await;
     mock.topic("t", 1);
-    mock.0.directs.store(true, Ordering::Relaxed);
+    mock.0.redirects.store(true, Ordering::Relaxed);
     // Any backoff would exceed the delivery timeout.
     let client = Client::builder().bootstrap(&mock.address()).backoff(Duration::from_secs(60), Duration::from_secs(60));
     let client = client.connect().await.expect("connected");
@@ -133,7 +133,7 @@ async fn producer_follows_redirect() {
 async fn reconnect_skips_elapsed_backoff() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
-    mock.0.directs.store(true, Ordering::Relaxed);
+    mock.0.redirects.store(true, Ordering::Relaxed);
     let wait = Duration::from_millis(400);
     let client = Client::builder().bootstrap(&mock.address_of(1)).backoff(wait, wait).connect().await.expect("connected");
     let producer = client.producer().build().await.expect("built");
@@ -171,7 +171,7 @@ async fn owner_change_aborts_pending_reconnect() {
     for delivery in send_all("first").await {
         delivery.await.expect("delivered");
     }
-    mock.deafen(1);
+    mock.stop_listening(1);
     mock.hook(|node, kind, _, _| (node == 1 && kind == Kind::Produce).then_some(Fault::DropBefore));
     let sent = send_all("second").await;
     // Every retry of every partition increases the reconnect backoff.
@@ -190,7 +190,7 @@ async fn owner_change_aborts_pending_reconnect() {
 async fn redirect_loop_backs_off() {
     let mock = Mock::start(2).await;
     mock.topic("t", 1);
-    mock.0.directs.store(true, Ordering::Relaxed);
+    mock.0.redirects.store(true, Ordering::Relaxed);
     let producer = client(&mock).await.producer().delivery_timeout(Duration::from_millis(600)).build().await.expect("built");
     send(&producer, 0).await.await.expect("delivered");
     mock.state().topics.get_mut("t").expect("created").partitions[0].owner = usize::MAX;
@@ -286,10 +286,10 @@ async fn keys_and_partitioners_choose_partitions() {
         assert_eq!(delivery.partition(), partition_of_key(key.as_bytes(), 4));
         assert_eq!(delivery.await.expect("delivered").partition, partition_of_key(key.as_bytes(), 4));
     }
-    let turns = client.producer().partitioner(Partitioner::RoundRobin).build().await.expect("built");
+    let round_robin = client.producer().partitioner(Partitioner::RoundRobin).build().await.expect("built");
     let mut counts = [0; 4];
     for _ in 0..40 {
-        counts[turns.send(ProducerRecord::to("t").value("x")).await.expect("queued").partition() as usize] += 1;
+        counts[round_robin.send(ProducerRecord::to("t").value("x")).await.expect("queued").partition() as usize] += 1;
     }
     assert_eq!(counts, [10; 4]);
     let own = client.producer().partitioner(Partitioner::custom(|c| c.value.map_or(0, |v| v.len() as u32))).build().await.expect("built");
@@ -343,8 +343,8 @@ async fn stale_topic_metadata_causes_no_false_duplicates() {
     mock.topic("other", 1);
     mock.topic("t", 1);
     let producer = client(&mock).await.producer().build().await.expect("built");
-    for life in 0..3_usize {
-        assert_eq!(send(&producer, life).await.await.expect("delivered").offset, Some(life as u64));
+    for round in 0..3_usize {
+        assert_eq!(send(&producer, round).await.await.expect("delivered").offset, Some(round as u64));
         let hidden = mock.state().topics.remove("t").expect("there");
         send(&producer, 100).await.await.expect_err("it is gone");
         mock.state().topics.insert("t".into(), hidden);

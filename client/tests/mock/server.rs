@@ -70,7 +70,7 @@ pub(crate) struct Topic {
 struct Group {
     epoch: i64,
     members: BTreeMap<String, Member>,
-    positions: BTreeMap<(String, u32), u64>,
+    offsets: BTreeMap<(String, u32), u64>,
 }
 
 #[derive(Default, Clone)]
@@ -99,7 +99,7 @@ pub(crate) struct Server {
     grown: Notify,
     producer_ids: AtomicU64,
     /// Whether `NotOwner` errors include the owner's address.
-    pub(crate) directs: AtomicBool,
+    pub(crate) redirects: AtomicBool,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
@@ -125,7 +125,7 @@ impl Mock {
             state: Mutex::default(),
             grown: Notify::new(),
             producer_ids: AtomicU64::new(100),
-            directs: AtomicBool::new(false),
+            redirects: AtomicBool::new(false),
             tasks: Mutex::default(),
         });
         for (node, listener) in listeners.into_iter().enumerate() {
@@ -153,7 +153,7 @@ impl Mock {
     }
 
     /// Closes a node's listener. Established connections stay open.
-    pub(crate) fn deafen(&self, node: usize) {
+    pub(crate) fn stop_listening(&self, node: usize) {
         self.0.tasks.lock().expect("not poisoned")[node].abort();
     }
 
@@ -197,7 +197,7 @@ impl Mock {
     }
 
     pub(crate) fn committed(&self, group: &str, topic: &str, partition: u32) -> Option<u64> {
-        self.state().groups.get(group)?.positions.get(&(topic.to_owned(), partition)).copied()
+        self.state().groups.get(group)?.offsets.get(&(topic.to_owned(), partition)).copied()
     }
 
     /// Forgets all members of all groups, as after a restart.
@@ -236,7 +236,7 @@ impl Server {
                     }
                     _ => {}
                 }
-                let Some(reply) = self.carry_out(node, &frame).await else { continue };
+                let Some(reply) = self.execute(node, &frame).await else { continue };
                 match fault {
                     Some(Fault::DropAfter) => return Ok(()),
                     Some(Fault::HalfReply) => return stream.write_all(&reply[..reply.len() / 2]).await,
@@ -254,42 +254,42 @@ impl Server {
         }
     }
 
-    async fn carry_out(&self, node: usize, frame: &Frame) -> Option<Vec<u8>> {
-        fn answer<M: Message>(frame: &Frame, result: Result<M, Failure>) -> Option<Vec<u8>> {
+    async fn execute(&self, node: usize, frame: &Frame) -> Option<Vec<u8>> {
+        fn respond<M: Message>(frame: &Frame, result: Result<M, Failure>) -> Option<Vec<u8>> {
             Some(match result {
                 Ok(message) => encode(frame.kind, Flags::REPLY, frame.correlation, &message, 0).to_vec(),
                 Err(failure) => encode(frame.kind, Flags::FAILURE, frame.correlation, &failure, 0).to_vec(),
             })
         }
-        fn ask<M: Message + Default>(frame: &Frame) -> M {
+        fn decode<M: Message + Default>(frame: &Frame) -> M {
             frame.message().expect("the client's messages parse")
         }
         match frame.kind {
-            Kind::Hello => answer(frame, Ok(Welcome { version: 1, software: "mock".into(), ..Welcome::default() })),
-            Kind::Metadata => answer(frame, Ok(self.metadata(&ask(frame)))),
-            Kind::CreateTopic => answer(frame, self.create(&ask(frame))),
-            Kind::DeleteTopic => answer(frame, self.delete(&ask(frame))),
-            Kind::AlterTopic => answer(frame, self.alter(&ask(frame))),
+            Kind::Hello => respond(frame, Ok(Welcome { version: 1, software: "mock".into(), ..Welcome::default() })),
+            Kind::Metadata => respond(frame, Ok(self.metadata(&decode(frame)))),
+            Kind::CreateTopic => respond(frame, self.create(&decode(frame))),
+            Kind::DeleteTopic => respond(frame, self.delete(&decode(frame))),
+            Kind::AlterTopic => respond(frame, self.alter(&decode(frame))),
             Kind::InitProducer => {
                 let producer_id = self.producer_ids.fetch_add(1, Ordering::Relaxed);
-                answer(frame, Ok(InitProducerReply { producer_id, epoch: 0 }))
+                respond(frame, Ok(InitProducerReply { producer_id, epoch: 0 }))
             }
             Kind::Produce => self.produce(node, frame),
             Kind::Fetch => Some(self.fetch(node, frame).await),
-            Kind::ListOffsets => answer(frame, Ok(self.list_offsets(&ask(frame)))),
-            Kind::DeleteRecords => answer(frame, self.delete_records(&ask(frame))),
-            Kind::GroupHeartbeat => answer(frame, self.heartbeat(&ask(frame))),
-            Kind::CommitOffsets => answer(frame, self.commit(&ask(frame))),
-            Kind::FetchOffsets => answer(frame, Ok(self.fetch_offsets(&ask(frame)))),
-            Kind::ListGroups => answer(frame, Ok(self.list_groups())),
-            Kind::DescribeGroup => answer(frame, self.describe_group(&ask(frame))),
-            Kind::DeleteGroup => answer(frame, self.delete_group(&ask(frame))),
+            Kind::ListOffsets => respond(frame, Ok(self.list_offsets(&decode(frame)))),
+            Kind::DeleteRecords => respond(frame, self.delete_records(&decode(frame))),
+            Kind::GroupHeartbeat => respond(frame, self.heartbeat(&decode(frame))),
+            Kind::CommitOffsets => respond(frame, self.commit(&decode(frame))),
+            Kind::FetchOffsets => respond(frame, Ok(self.fetch_offsets(&decode(frame)))),
+            Kind::ListGroups => respond(frame, Ok(self.list_groups())),
+            Kind::DescribeGroup => respond(frame, self.describe_group(&decode(frame))),
+            Kind::DeleteGroup => respond(frame, self.delete_group(&decode(frame))),
             Kind::AlterQuota => {
-                self.lock().quotas.push(ask(frame));
-                answer(frame, Ok(Done {}))
+                self.lock().quotas.push(decode(frame));
+                respond(frame, Ok(Done {}))
             }
-            Kind::ListQuotas => answer(frame, Ok(ListQuotasReply { quotas: self.lock().quotas.clone() })),
-            Kind::Ping => answer(frame, Ok(Done {})),
+            Kind::ListQuotas => respond(frame, Ok(ListQuotasReply { quotas: self.lock().quotas.clone() })),
+            Kind::Ping => respond(frame, Ok(Done {})),
             // Inter-node and operator requests are not implemented.
             _ => None,
         }
@@ -333,11 +333,11 @@ impl Server {
     fn create(&self, request: &CreateTopic) -> Result<TopicReply, Failure> {
         let mut state = self.lock();
         if let Some(topic) = state.topics.get(&request.name) {
-            let is_again = request.attempt != 0 && request.attempt == topic.attempt;
-            if !is_again && !request.if_not_exists {
+            let is_retry = request.attempt != 0 && request.attempt == topic.attempt;
+            if !is_retry && !request.if_not_exists {
                 return Err(failure(Code::TopicExists, "topic already exists"));
             }
-            return Ok(TopicReply { topic: Some(Self::info(&request.name, topic)), changed: is_again });
+            return Ok(TopicReply { topic: Some(Self::info(&request.name, topic)), changed: is_retry });
         }
         state.next_id += 1;
         let nodes = self.addrs.len();
@@ -370,7 +370,7 @@ impl Server {
     /// Builds a `NotOwner` error, naming the owner if redirects are enabled. For a partition without an owner, each node names the next.
     fn not_owner(&self, node: usize, owner: usize) -> Failure {
         let failure = failure(Code::NotOwner, "another core has it");
-        if !self.directs.load(Ordering::Relaxed) {
+        if !self.redirects.load(Ordering::Relaxed) {
             return failure;
         }
         let there = if owner < self.addrs.len() { owner } else { (node + 1) % self.addrs.len() };
@@ -429,21 +429,21 @@ impl Server {
     fn read(&self, node: usize, request: &Fetch) -> (FetchReply, Vec<u8>) {
         let state = self.lock();
         let (mut reply, mut payload) = (FetchReply::default(), Vec::new());
-        for asked in &request.partitions {
-            let mut got = FetchedPartition { next_offset: asked.offset, ..FetchedPartition::default() };
-            match state.topics.get(&asked.topic).and_then(|t| t.partitions.get(asked.partition as usize)) {
+        for requested in &request.partitions {
+            let mut got = FetchedPartition { next_offset: requested.offset, ..FetchedPartition::default() };
+            match state.topics.get(&requested.topic).and_then(|t| t.partitions.get(requested.partition as usize)) {
                 None => got.failure = Some(failure(Code::UnknownTopic, "no such partition")),
                 Some(p) if p.owner != node => got.failure = Some(self.not_owner(node, p.owner)),
-                Some(p) if asked.offset < p.start || asked.offset > p.end => {
+                Some(p) if requested.offset < p.start || requested.offset > p.end => {
                     got.failure = Some(failure(Code::OffsetOutOfRange, "out of range"));
                 }
                 Some(p) => {
                     (got.start_offset, got.end_offset) = (p.start, p.end);
                     for batch in &p.batches {
                         let header = Header::parse(batch).expect("a stored batch");
-                        let full = got.len as usize + batch.len() > asked.bytes_max as usize
+                        let full = got.len as usize + batch.len() > requested.bytes_max as usize
                             || payload.len() + batch.len() > request.bytes_max as usize;
-                        if header.next_offset() <= asked.offset {
+                        if header.next_offset() <= requested.offset {
                             continue;
                         }
                         if full && !payload.is_empty() {
@@ -462,12 +462,12 @@ impl Server {
 
     fn list_offsets(&self, request: &ListOffsets) -> ListOffsetsReply {
         let state = self.lock();
-        let one = |asked: &ListOffset| {
-            let Some(p) = state.topics.get(&asked.topic).and_then(|t| t.partitions.get(asked.partition as usize)) else {
+        let one = |requested: &ListOffset| {
+            let Some(p) = state.topics.get(&requested.topic).and_then(|t| t.partitions.get(requested.partition as usize)) else {
                 return ListedOffset { failure: Some(failure(Code::UnknownTopic, "no such partition")), ..ListedOffset::default() };
             };
             let records = || p.batches.iter().flat_map(|b| millpond_batch::records(b, Default::default()).expect("a stored batch"));
-            let found = match asked.time_ms {
+            let found = match requested.time_ms {
                 -1 => (p.end, -1),
                 -2 => (p.start, -1),
                 -3 => records().flatten().max_by_key(|r| r.timestamp).map_or((p.end, -1), |r| (r.offset, r.timestamp)),
@@ -555,15 +555,15 @@ impl Server {
                 return Err(failure(Code::FencedMember, "not an epoch of this membership"));
             }
         }
-        for p in &request.positions {
-            group.positions.insert((p.topic.clone(), p.partition), p.offset);
+        for p in &request.offsets {
+            group.offsets.insert((p.topic.clone(), p.partition), p.offset);
         }
         Ok(CommitOffsetsReply::default())
     }
 
     fn fetch_offsets(&self, request: &FetchOffsets) -> FetchOffsetsReply {
         let state = self.lock();
-        let all = state.groups.get(&request.group).into_iter().flat_map(|g| &g.positions);
+        let all = state.groups.get(&request.group).into_iter().flat_map(|g| &g.offsets);
         let wanted = |(topic, partition): &(String, u32)| {
             request.partitions.is_empty() || request.partitions.iter().any(|t| t.topic == *topic && t.partitions.contains(partition))
         };
@@ -573,7 +573,7 @@ impl Server {
             offset: *offset,
             ..Position::default()
         };
-        FetchOffsetsReply { positions: all.filter(|(part, _)| wanted(part)).map(position).collect() }
+        FetchOffsetsReply { offsets: all.filter(|(part, _)| wanted(part)).map(position).collect() }
     }
 
     fn list_groups(&self) -> ListGroupsReply {

@@ -18,7 +18,7 @@ pub const HEAD_BYTES: usize = 20;
 /// Bytes of the `len` field.
 const LEN_BYTES: usize = 4;
 /// Maximum memory reserved for a frame's bytes before they arrive.
-const AHEAD_BYTES_MAX: usize = 1024 * 1024;
+const RESERVE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Frame flags: request, reply or failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl Decoder {
             return Err(FrameError::Lengths { len, meta_len });
         }
         if buf.len() < whole {
-            buf.reserve((whole - buf.len()).min(AHEAD_BYTES_MAX));
+            buf.reserve((whole - buf.len()).min(RESERVE_BYTES_MAX));
             return Ok(None);
         }
         let mut frame = buf.split_to(whole);

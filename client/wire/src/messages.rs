@@ -394,7 +394,7 @@ pub struct PartitionInfo {
     pub replicas: Vec<ReplicaInfo>,
     /// A replica in the client's rack if the leader is in another, as an index into [`MetadataReply::endpoints`].
     #[prost(uint32, optional, tag = "8")]
-    pub near: Option<u32>,
+    pub rack_replica: Option<u32>,
 }
 
 /// A setting and its value as text.
@@ -901,7 +901,7 @@ pub struct CommitOffsets {
     pub member_epoch: i64,
     /// The offsets to commit.
     #[prost(message, repeated, tag = "4")]
-    pub positions: Vec<Position>,
+    pub offsets: Vec<Position>,
     /// The client's commit sequence number, or 0 if unused. Increases with each commit and stays the same on a retry. The server discards a commit that a newer one has overtaken.
     #[prost(uint64, tag = "5")]
     pub sequence: u64,
@@ -945,7 +945,7 @@ pub struct FetchOffsets {
 pub struct FetchOffsetsReply {
     /// The committed offsets.
     #[prost(message, repeated, tag = "1")]
-    pub positions: Vec<Position>,
+    pub offsets: Vec<Position>,
 }
 
 /// Requests all consumer groups.
@@ -1005,7 +1005,7 @@ pub struct DescribeGroupReply {
     pub members: Vec<MemberInfo>,
     /// The committed offsets, with each partition's end offset for computing lag.
     #[prost(message, repeated, tag = "5")]
-    pub positions: Vec<GroupPosition>,
+    pub offsets: Vec<GroupPosition>,
     /// The protocol type of a Kafka classic group (client-side assignment), such as `consumer`; otherwise empty.
     #[prost(string, tag = "6")]
     pub classic: String,
@@ -1226,10 +1226,10 @@ pub struct NodeInfo {
     pub state: String,
     /// Number of log directories.
     #[prost(uint32, tag = "8")]
-    pub homes: u32,
+    pub log_dirs: u32,
     /// The disk generation: a counter that increases at each start and while the node runs.
     #[prost(uint64, tag = "9")]
-    pub age: u64,
+    pub disk_generation: u64,
     /// The random id of the process start that reached this disk generation.
     #[prost(uint64, tag = "10")]
     pub start: u64,
@@ -1283,7 +1283,7 @@ pub struct JoinReply {
     pub nodes: Vec<NodeInfo>,
     /// Number of log directories on every node.
     #[prost(uint32, tag = "6")]
-    pub homes: u32,
+    pub log_dirs: u32,
 }
 
 /// Requests the cluster's status.
@@ -1466,7 +1466,7 @@ pub struct NodeReportReply {
     pub disk: Option<DiskSpace>,
     /// The other nodes from which this node receives messages.
     #[prost(uint64, repeated, tag = "6")]
-    pub hears: Vec<u64>,
+    pub live_peers: Vec<u64>,
 }
 
 /// Space on the file system where a node keeps its data.

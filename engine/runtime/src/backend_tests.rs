@@ -1,7 +1,7 @@
 //! Conformance tests for the production backends, instantiated for each by [`tests_of`].
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real threads and sockets, in real time")]
 
-use crate::{Backend, Conn, ConnRead, ConnWrite, Cores, CoresConfig, File, IoBuf, IoError, Listener, Open, Share, mailbox::mailbox};
+use crate::{Backend, Conn, ConnRead, ConnWrite, Cores, CoresConfig, File, IoBuf, IoError, Listener, Open, SchedulingClass, mailbox::mailbox};
 use bytes::{Bytes, BytesMut};
 use std::{
     future::Future,
@@ -103,7 +103,7 @@ pub(crate) fn both_directions_of_a_connection_carry_megabytes_at_once<B: Backend
             let conn = if side == 0 { rt.dial(at).await.expect("dial") } else { listener.accept().await.expect("accept") };
             let (mut reader, mut writer) = conn.split();
             let done = done.clone();
-            rt.spawn("writer", Share::Serve, async move {
+            rt.spawn("writer", SchedulingClass::Serve, async move {
                 let piece = Bytes::from((0..1_000_003_u32).map(|n| n as u8).collect::<Vec<_>>());
                 let mut left = BYTES;
                 while left > 0 {
@@ -112,7 +112,7 @@ pub(crate) fn both_directions_of_a_connection_carry_megabytes_at_once<B: Backend
                     left -= n;
                 }
             });
-            rt.spawn("reader", Share::Serve, async move {
+            rt.spawn("reader", SchedulingClass::Serve, async move {
                 let (mut got, mut buf) = (0_usize, BytesMut::with_capacity(65536));
                 while got < BYTES {
                     assert!(reader.recv(&mut buf).await.expect("receive") > 0, "the stream ended after {got} bytes");
@@ -179,23 +179,23 @@ pub(crate) fn a_core_with_nothing_but_timers_goes_on_under_contention<B: Backend
 pub(crate) fn foreign_wake_ups_arrive_under_contention<B: Backend>() {
     let rounds: u64 = std::env::var("SOAK_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
     let _spinners = Spinners::start();
-    let (ask, asked) = mailbox::<(u64, tokio::sync::oneshot::Sender<u64>)>(4);
-    let asked = Arc::new(std::sync::Mutex::new(Some(asked)));
+    let (request_tx, requests) = mailbox::<(u64, tokio::sync::oneshot::Sender<u64>)>(4);
+    let requests = Arc::new(std::sync::Mutex::new(Some(requests)));
     let foreign = thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a tokio runtime");
         runtime.block_on(async move {
             for n in 0..rounds {
                 let (answer, answered) = tokio::sync::oneshot::channel();
-                assert!(ask.send((n, answer)).await.is_ok(), "the core lives");
+                assert!(request_tx.send((n, answer)).await.is_ok(), "the core lives");
                 assert_eq!(answered.await.expect("an answer"), n * 2);
             }
         });
     });
     run(1, move |_: B, _| {
-        let asked = Arc::clone(&asked);
+        let requests = Arc::clone(&requests);
         async move {
-            let mut asked = asked.lock().expect("not poisoned").take().expect("one core");
-            while let Some((n, answer)) = asked.recv().await {
+            let mut requests = requests.lock().expect("not poisoned").take().expect("one core");
+            while let Some((n, answer)) = requests.recv().await {
                 answer.send(n * 2).expect("the requester is waiting");
             }
         }
@@ -237,7 +237,7 @@ pub(crate) fn thousands_of_reads_at_once_all_come_back<B: Backend>() {
         let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
         for n in 0..6_000_u64 {
             let (file, done) = (std::rc::Rc::clone(&file), done.clone());
-            rt.spawn("read", if n % 2 == 0 { Share::Serve } else { Share::Background }, async move {
+            rt.spawn("read", if n % 2 == 0 { SchedulingClass::Serve } else { SchedulingClass::Background }, async move {
                 let read = file.read_at(n % BLOCKS * 4096, 4096).await.expect("read");
                 assert!(read.len() == 4096 && read.iter().all(|b| u64::from(*b) == n % BLOCKS), "block {}", n % BLOCKS);
                 done.send(()).expect("the test waits");
@@ -257,10 +257,10 @@ pub(crate) fn cancelled_writes_do_not_corrupt_data<B: Backend>() {
     run(1, |rt: B, dir| async move {
         let file = rt.open(&dir.join("file"), Open::Create).await.expect("create");
         for round in 0..500_u64 {
-            let mut given_up = file.buf(65536);
-            given_up.put(&[0xAA; 65536]);
+            let mut cancelled = file.buf(65536);
+            cancelled.put(&[0xAA; 65536]);
             {
-                let mut write = std::pin::pin!(file.write_at(round % 8 * 65536, given_up));
+                let mut write = std::pin::pin!(file.write_at(round % 8 * 65536, cancelled));
                 let _ = futures_lite::future::poll_once(&mut write).await;
             }
             // Memory of the same size, which must not be what the kernel still reads from.
@@ -290,7 +290,7 @@ pub(crate) fn dropped_connections_end_at_their_peers<B: Backend>() {
             } else {
                 let (mut reader, mut other) = theirs.split();
                 let (ended, has_ended) = tokio::sync::oneshot::channel();
-                rt.spawn("waits", Share::Serve, async move {
+                rt.spawn("waits", SchedulingClass::Serve, async move {
                     let mut buf = BytesMut::with_capacity(64);
                     let _ = ended.send(reader.recv(&mut buf).await.is_ok_and(|n| n == 0));
                 });
@@ -309,9 +309,9 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
     run(1, |rt: B, _| async move {
         let began = rt.mono();
         let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
-        for share in [Share::Serve, Share::Serve, Share::Background] {
+        for class in [SchedulingClass::Serve, SchedulingClass::Serve, SchedulingClass::Background] {
             let (task, done) = (rt.clone(), done.clone());
-            rt.spawn("busy", share, async move {
+            rt.spawn("busy", class, async move {
                 // Count iterations, because their duration depends on CPU contention.
                 let mut rounds = 0;
                 while task.mono() - began < 500_000_000 {
@@ -322,13 +322,13 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
                     rounds += 1;
                     task.yield_now().await;
                 }
-                done.send((share, rounds)).expect("the test waits");
+                done.send((class, rounds)).expect("the test waits");
             });
         }
         drop(done);
         let (mut serve, mut background) = (0, 0);
-        while let Some((share, rounds)) = finished.recv().await {
-            *(if share == Share::Serve { &mut serve } else { &mut background }) += rounds;
+        while let Some((class, rounds)) = finished.recv().await {
+            *(if class == SchedulingClass::Serve { &mut serve } else { &mut background }) += rounds;
         }
         assert!(background > 0 && background < serve / 2, "{background} rounds in the background, {serve} serving");
     });
@@ -338,11 +338,11 @@ pub(crate) fn background_gets_its_part_of_a_busy_core<B: Backend>() {
 pub(crate) fn priority_task_runs_first_and_yields_to_others<B: Backend>() {
     run(1, |rt: B, _| async move {
         let (done, mut ran) = tokio::sync::mpsc::unbounded_channel();
-        for (name, share) in [("one", Share::Serve), ("two", Share::Serve), ("first", Share::First)] {
+        for (name, class) in [("one", SchedulingClass::Serve), ("two", SchedulingClass::Serve), ("first", SchedulingClass::First)] {
             let (task, done) = (rt.clone(), done.clone());
-            rt.spawn(name, share, async move {
+            rt.spawn(name, class, async move {
                 done.send(name).expect("the test waits");
-                if share == Share::First {
+                if class == SchedulingClass::First {
                     task.yield_now().await;
                     done.send("first again").expect("the test waits");
                 }
@@ -374,7 +374,7 @@ pub(crate) fn fast_sender_lets_other_tasks_run<B: Backend>() {
         let (mut reader, _writer) = listener.accept().await.expect("accept").split();
         let progress = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
         let shared = std::rc::Rc::clone(&progress);
-        rt.spawn("reader", Share::Serve, async move {
+        rt.spawn("reader", SchedulingClass::Serve, async move {
             while shared.get().0 < BYTES {
                 let received = reader.recv(&mut BytesMut::with_capacity(PIECE_BYTES)).await.expect("receive");
                 let (bytes, receives) = shared.get();

@@ -133,7 +133,7 @@ impl<T: Send + 'static> Cores<T> {
         let topology = Topology::read();
         let pool = start_pool(config, &topology).map_err(|e| StartError::Core { core: 0, message: e.to_string() })?;
         let (made, reports) = mpsc::channel();
-        let (mut threads, mut goes) = (Vec::new(), Vec::new());
+        let (mut threads, mut start_signals) = (Vec::new(), Vec::new());
         for (n, cpu) in config.cpus.iter().enumerate() {
             let core = CoreId(u16::try_from(n).map_err(|_| StartError::Core { core: u16::MAX, message: "too many cores".into() })?);
             let seed = config.seed ^ (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -142,9 +142,9 @@ impl<T: Send + 'static> Cores<T> {
             let node = cpu.and_then(|cpu| topology.node_of(cpu)).filter(|_| topology.nodes().len() > 1);
             let (main, pool, dirs, made) = (main.clone(), pool.clone(), config.data_dirs.clone(), made.clone());
             let (go, wait) = mpsc::channel::<()>();
-            goes.push(go);
+            start_signals.push(go);
             let body = move || {
-                let executor = match settle_down(&plan, node).and_then(|()| B::make(&plan)) {
+                let executor = match bind_thread(&plan, node).and_then(|()| B::make(&plan)) {
                     Ok(executor) => executor,
                     Err(message) => {
                         // The starting thread waits for a report of each core.
@@ -156,7 +156,7 @@ impl<T: Send + 'static> Cores<T> {
                 drop(made);
                 // An error means that another core could not be made.
                 wait.recv().ok()?;
-                Some(B::run(executor, &plan, pool, move |rt: B| life(rt, dirs, main)))
+                Some(B::run(executor, &plan, pool, move |rt: B| run_core(rt, dirs, main)))
             };
             let thread = thread::Builder::new().name(format!("core-{n}")).spawn(body);
             threads.push(thread.map_err(|e| StartError::Core { core: core.0, message: e.to_string() })?);
@@ -167,7 +167,7 @@ impl<T: Send + 'static> Cores<T> {
         for _ in &threads {
             reports.recv().map_err(ended)??;
         }
-        for go in goes {
+        for go in start_signals {
             // The thread waits for it.
             let _ = go.send(());
         }
@@ -205,7 +205,7 @@ fn prepare<B: Backend>(config: &CoresConfig) -> Result<(), StartError> {
 }
 
 /// Pins the calling thread to the core's CPU and binds it to the NUMA node.
-fn settle_down(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
+fn bind_thread(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
     if let Some(cpu) = plan.cpu {
         sys::run_on(&[cpu]).map_err(|e| format!("failed to pin the thread to CPU {cpu}: {e}"))?;
     }
@@ -218,7 +218,7 @@ fn settle_down(plan: &CorePlan, node: Option<usize>) -> Result<(), String> {
 }
 
 /// Main task of a core: checks the data directories, then runs `main`.
-async fn life<B: Backend, T, Fut: Future<Output = T>>(rt: B, dirs: Vec<PathBuf>, main: impl Fn(B) -> Fut) -> T {
+async fn run_core<B: Backend, T, Fut: Future<Output = T>>(rt: B, dirs: Vec<PathBuf>, main: impl Fn(B) -> Fut) -> T {
     warm_up(&rt, &dirs).await;
     match AssertUnwindSafe(async { main(rt.clone()).await }).catch_unwind().await {
         Ok(outcome) => outcome,
@@ -247,9 +247,9 @@ async fn warm_up<B: Backend>(rt: &B, dirs: &[PathBuf]) {
 
 /// Starts the blocking pool, on CPUs without a pinned core if there are enough of them.
 fn start_pool(config: &CoresConfig, topology: &Topology) -> io::Result<Pool> {
-    let beside = placement::beside(topology, &config.cpus, config.pool_threads);
+    let spare = placement::spare_cpus(topology, &config.cpus, config.pool_threads);
     Pool::new(config.pool_threads, POOL_QUEUE, move |_| {
-        if let Some(cpus) = &beside
+        if let Some(cpus) = &spare
             && let Err(why) = sys::run_on(cpus)
         {
             tracing::warn!(%why, ?cpus, "failed to set the CPU affinity of a pool thread");

@@ -48,4 +48,4 @@ pub use cores::{Backend, Cores, CoresConfig, StartError};
 pub use error::{IoError, Result};
 pub use hash::{FxHashMap, FxHashSet};
 pub use ids::{CoreId, GroupId, Index, NodeId, Offset, Term};
-pub use rt::{Conn, ConnRead, ConnWrite, Deadline, File, IoBuf, Listener, Nanos, Open, Rt, Share, Shown, Space};
+pub use rt::{Conn, ConnRead, ConnWrite, Deadline, File, IoBuf, Listener, Nanos, Open, Rt, SchedulingClass, TransportSecurity, Space};

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 struct Shared<M> {
     queue: ArrayQueue<M>,
     /// One permit per free slot.
-    room: Semaphore,
+    free_slots: Semaphore,
     receiver: AtomicWaker,
     senders: AtomicUsize,
     receiver_gone: AtomicBool,
@@ -47,7 +47,7 @@ pub fn mailbox<M: Send>(capacity: usize) -> (Sender<M>, Receiver<M>) {
     let capacity = capacity.max(1);
     let shared = Arc::new(Shared {
         queue: ArrayQueue::new(capacity),
-        room: Semaphore::new(capacity),
+        free_slots: Semaphore::new(capacity),
         receiver: AtomicWaker::new(),
         senders: AtomicUsize::new(1),
         receiver_gone: AtomicBool::new(false),
@@ -61,7 +61,7 @@ impl<M> Shared<M> {
     /// The receiver may be dropped at the same time. Each side first writes and then, behind a fence, reads what the other writes (the queue, the
     /// flag), so that at least one of the two sees the message and drops it. A message that stayed in the queue would keep its reply channel open, and
     /// its sender would wait for a reply for ever.
-    fn place(&self, message: M) {
+    fn enqueue(&self, message: M) {
         assert!(self.queue.push(message).is_ok(), "the queue is full although a permit was acquired");
         fence(Ordering::SeqCst);
         if self.receiver_gone.load(Ordering::Relaxed) {
@@ -77,7 +77,7 @@ impl<M> Shared<M> {
 
     fn take(&self) -> Option<M> {
         let message = self.queue.pop()?;
-        self.room.add_permits(1);
+        self.free_slots.add_permits(1);
         Some(message)
     }
 }
@@ -88,10 +88,10 @@ impl<M: Send> Sender<M> {
         if self.0.receiver_gone.load(Ordering::Acquire) {
             return Err(TrySendError::Closed(message));
         }
-        match self.0.room.try_acquire() {
+        match self.0.free_slots.try_acquire() {
             Ok(permit) => {
                 permit.forget();
-                self.0.place(message);
+                self.0.enqueue(message);
                 Ok(())
             }
             Err(_) => Err(TrySendError::Full(message)),
@@ -100,10 +100,10 @@ impl<M: Send> Sender<M> {
 
     /// Sends a message, waiting for capacity. Cancel-safe: if dropped while waiting, nothing is sent.
     pub async fn send(&self, message: M) -> Result<(), Closed<M>> {
-        match self.0.room.acquire().await {
+        match self.0.free_slots.acquire().await {
             Ok(permit) if !self.0.receiver_gone.load(Ordering::Acquire) => {
                 permit.forget();
-                self.0.place(message);
+                self.0.enqueue(message);
                 Ok(())
             }
             _ => Err(Closed(message)),
@@ -141,10 +141,10 @@ impl<M: Send> Receiver<M> {
             }
             self.0.receiver.register(cx.waker());
             // Check again, so that a send or the drop of the last sender just before the registration is not missed.
-            let last_word = self.0.senders.load(Ordering::Acquire) == 0;
+            let closed = self.0.senders.load(Ordering::Acquire) == 0;
             match self.0.take() {
                 Some(message) => Poll::Ready(Some(message)),
-                None if last_word => Poll::Ready(None),
+                None if closed => Poll::Ready(None),
                 None => Poll::Pending,
             }
         })
@@ -181,7 +181,7 @@ impl<M> Drop for Receiver<M> {
     fn drop(&mut self) {
         self.0.receiver_gone.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        self.0.room.close();
+        self.0.free_slots.close();
         self.0.clear();
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// The requested set of cores.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum CoreSelection {
     /// One per physical core, limited by the process's CPU quota.
     All,
     /// A fixed number of cores.
@@ -16,7 +16,7 @@ pub enum Wanted {
     Cpus(Vec<usize>),
 }
 
-impl From<Option<usize>> for Wanted {
+impl From<Option<usize>> for CoreSelection {
     fn from(count: Option<usize>) -> Self {
         count.map_or(Self::All, Self::Count)
     }
@@ -24,7 +24,7 @@ impl From<Option<usize>> for Wanted {
 
 /// CPU and NUMA node of a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CoreSpot {
+pub struct CoreAffinity {
     /// Its CPU; `None` leaves it to the scheduler.
     pub cpu: Option<usize>,
     /// The NUMA node that its memory should come from.
@@ -79,21 +79,21 @@ impl PlacementError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     /// Affinity of each core, in core order.
-    pub spots: Vec<CoreSpot>,
+    pub spots: Vec<CoreAffinity>,
 }
 
 impl Placement {
     /// Places the requested cores. With `pin` each gets its own CPU; otherwise the OS scheduler decides.
-    pub fn plan(topology: &Topology, wanted: impl Into<Wanted>, pin: bool) -> Result<Self, PlacementError> {
+    pub fn plan(topology: &Topology, wanted: impl Into<CoreSelection>, pin: bool) -> Result<Self, PlacementError> {
         let order = preference(topology);
         let allowed = || topology.cpus().iter().map(|cpu| cpu.id).collect::<Vec<_>>();
         let chosen = match wanted.into() {
-            Wanted::All => order[..topology.physical_cores().min(topology.granted())].to_vec(),
-            Wanted::Count(asked) => match order.get(..asked) {
+            CoreSelection::All => order[..topology.physical_cores().min(topology.granted())].to_vec(),
+            CoreSelection::Count(asked) => match order.get(..asked) {
                 Some(chosen) => chosen.to_vec(),
                 None => return Err(PlacementError::TooMany { asked, allowed: allowed() }),
             },
-            Wanted::Cpus(cpus) => {
+            CoreSelection::Cpus(cpus) => {
                 for (n, &cpu) in cpus.iter().enumerate() {
                     if !order.contains(&cpu) {
                         return Err(PlacementError::NotAllowed { cpu, allowed: allowed() });
@@ -108,7 +108,7 @@ impl Placement {
         if chosen.is_empty() {
             return Err(PlacementError::NoCore);
         }
-        let spot = |cpu: usize| if pin { CoreSpot { cpu: Some(cpu), node: topology.node_of(cpu) } } else { CoreSpot::default() };
+        let spot = |cpu: usize| if pin { CoreAffinity { cpu: Some(cpu), node: topology.node_of(cpu) } } else { CoreAffinity::default() };
         Ok(Self { spots: chosen.into_iter().map(spot).collect() })
     }
 
@@ -120,7 +120,7 @@ impl Placement {
 }
 
 /// Returns the CPUs without a pinned core, for `threads` pool threads. Returns `None` (no affinity) if no core is pinned, or if there are fewer such CPUs than threads, which would delay jobs.
-pub(crate) fn beside(topology: &Topology, cores: &[Option<usize>], threads: usize) -> Option<Vec<usize>> {
+pub(crate) fn spare_cpus(topology: &Topology, cores: &[Option<usize>], threads: usize) -> Option<Vec<usize>> {
     if cores.iter().all(Option::is_none) {
         return None;
     }

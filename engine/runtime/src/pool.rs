@@ -26,15 +26,15 @@ use std::{
 use tokio::sync::{Semaphore, oneshot};
 
 /// Number of threads for blocking calls.
-const CALLERS: usize = 4;
+const BLOCKING_THREADS: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A fixed number of threads and bounded queues. Threads end when the pool is dropped.
 #[derive(Clone)]
 pub struct Pool {
-    computing: Lane,
-    calls: Lane,
+    computing: WorkQueue,
+    calls: WorkQueue,
 }
 
 impl Pool {
@@ -43,13 +43,13 @@ impl Pool {
         let threads = threads.max(1);
         let on_start = Arc::new(on_start);
         let start = Arc::clone(&on_start);
-        let computing = Lane::start("pool", threads, queue, move |n| {
-            if let Err(why) = sys::be_batch() {
+        let computing = WorkQueue::start("pool", threads, queue, move |n| {
+            if let Err(why) = sys::set_sched_batch() {
                 tracing::warn!(%why, "failed to set SCHED_BATCH; a pool thread may preempt cores");
             }
             start(n);
         })?;
-        Ok(Self { computing, calls: Lane::start("calls", CALLERS, queue, move |n| on_start(threads + n))? })
+        Ok(Self { computing, calls: WorkQueue::start("calls", BLOCKING_THREADS, queue, move |n| on_start(threads + n))? })
     }
 
     /// Runs a CPU-bound job. The job is skipped if the future is dropped before it starts.
@@ -64,14 +64,14 @@ impl Pool {
 
     /// Whether a compute job is running or queued.
     pub(crate) fn is_computing(&self) -> bool {
-        self.computing.at_work.load(Ordering::Relaxed) > 0
+        self.computing.in_flight.load(Ordering::Relaxed) > 0
     }
 
     /// Runs a blocking job in the background, or inline if the queue is full.
     pub fn call_later(&self, job: impl FnOnce() + Send + 'static) {
-        match Arc::clone(&self.calls.room).try_acquire_owned() {
-            Ok(room) => self.calls.put(Box::new(move || {
-                drop(room);
+        match Arc::clone(&self.calls.free_slots).try_acquire_owned() {
+            Ok(permit) => self.calls.put(Box::new(move || {
+                drop(permit);
                 // The panic has been printed, and there is no caller to return it to.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             })),
@@ -82,14 +82,14 @@ impl Pool {
 
 /// A job queue and its worker threads.
 #[derive(Clone)]
-struct Lane {
+struct WorkQueue {
     jobs: channel::Sender<Job>,
-    room: Arc<Semaphore>,
+    free_slots: Arc<Semaphore>,
     /// Number of awaited jobs that are queued or running.
-    at_work: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 }
 
-impl Lane {
+impl WorkQueue {
     fn start(name: &str, threads: usize, queue: usize, on_start: impl Fn(usize) + Send + Sync + 'static) -> std::io::Result<Self> {
         let queue = queue.max(1);
         let (jobs, work) = channel::bounded::<Job>(queue);
@@ -103,7 +103,7 @@ impl Lane {
                 }
             })?;
         }
-        Ok(Self { jobs, room: Arc::new(Semaphore::new(queue)), at_work: Arc::default() })
+        Ok(Self { jobs, free_slots: Arc::new(Semaphore::new(queue)), in_flight: Arc::default() })
     }
 
     /// Enqueues a job for which a permit has been acquired.
@@ -118,18 +118,18 @@ impl Lane {
         skips_if_dropped: bool,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        let room = Arc::clone(&self.room).acquire_owned().await.expect("the pool never closes its semaphore");
+        let permit = Arc::clone(&self.free_slots).acquire_owned().await.expect("the pool never closes its semaphore");
         let (answer, outcome) = oneshot::channel();
-        let at_work = Arc::clone(&self.at_work);
-        at_work.fetch_add(1, Ordering::Relaxed);
+        let in_flight = Arc::clone(&self.in_flight);
+        in_flight.fetch_add(1, Ordering::Relaxed);
         let boxed: Job = Box::new(move || {
-            drop(room);
+            drop(permit);
             if skips_if_dropped && answer.is_closed() {
-                at_work.fetch_sub(1, Ordering::Relaxed);
+                in_flight.fetch_sub(1, Ordering::Relaxed);
                 return;
             }
             let outcome = catch_unwind(AssertUnwindSafe(job));
-            at_work.fetch_sub(1, Ordering::Relaxed);
+            in_flight.fetch_sub(1, Ordering::Relaxed);
             // A send error only means that the caller was dropped.
             let _ = answer.send(outcome);
         });

@@ -18,7 +18,7 @@ pub type Nanos = u64;
 
 /// Scheduling class of a task, which selects its run queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Share {
+pub enum SchedulingClass {
     /// Like [`SchedulingClass::Serve`], but runs first. For short tasks that others wait for, such as the journal writer.
     First,
     /// Latency-sensitive work: requests, Raft. 1000 shares.
@@ -65,7 +65,7 @@ pub trait Rt: Clone + 'static {
     /// 64 seeded random bits. Not for secrets.
     fn rand(&self) -> u64;
     /// Whether this core's CPU has recently been contended, in which case optional work such as compression should be skipped. False if unknown.
-    fn is_crowded(&self) -> bool;
+    fn is_cpu_contended(&self) -> bool;
 
     /// Waits at least `d`.
     fn sleep(&self, d: Duration) -> impl Future<Output = ()> + 'static;
@@ -75,7 +75,7 @@ pub trait Rt: Clone + 'static {
     fn yield_if_needed(&self) -> impl Future<Output = ()> + 'static;
 
     /// Spawns a detached task on this core. A panic in it halts the node, because it may leave state shared with other tasks half updated.
-    fn spawn(&self, name: &'static str, share: Share, task: impl Future<Output = ()> + 'static);
+    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static);
     /// Runs `job` on the thread pool. Use it for work that would block a core for more than about 200 µs, such as compression. The queue is bounded; callers wait for capacity.
     fn offload<T: Send + 'static>(
         &self,
@@ -109,7 +109,7 @@ pub trait Rt: Clone + 'static {
     /// Listens with `SO_REUSEPORT`, so that several cores may share an address. Port 0 picks one.
     fn listen(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>>;
     /// Listens without `SO_REUSEPORT`: fails if the address is in use, and prevents others from binding it. Backends that serve no real clients may still share the address.
-    fn listen_alone(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>> {
+    fn listen_exclusive(&self, at: SocketAddr) -> impl Future<Output = Result<Self::Listener>> {
         self.listen(at)
     }
 }
@@ -223,8 +223,8 @@ pub trait Conn: 'static {
         std::future::ready(Ok(self))
     }
     /// Returns the transport security of an open connection.
-    fn shown(&self) -> Shown {
-        Shown::Plain
+    fn transport_security(&self) -> TransportSecurity {
+        TransportSecurity::Plain
     }
     /// Returns the distinguished name from the client's certificate, if it presented one.
     fn name(&self) -> Option<Rc<str>> {
@@ -234,7 +234,7 @@ pub trait Conn: 'static {
 
 /// Encryption and peer authentication established by a connection's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum TransportSecurity {
     /// Plaintext.
     Plain,
     /// Encrypted; the peer is not authenticated as a node.

@@ -96,7 +96,7 @@ pub fn run_on(cpus: &[usize]) -> io::Result<()> {
 }
 
 /// Sets `SCHED_BATCH` on the calling thread, so that it does not preempt others when it wakes up.
-pub fn be_batch() -> io::Result<()> {
+pub fn set_sched_batch() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: 0 is the calling thread, and the call only reads the parameter.
     if unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

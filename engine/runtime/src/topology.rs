@@ -39,8 +39,8 @@ impl Topology {
     fn new(found: Vec<Cpu>, allowed: &[usize], granted: usize) -> Self {
         let known = |id: usize| found.iter().find(|cpu| cpu.id == id).copied();
         // Greater than every known core number.
-        let alone = found.iter().map(|cpu| cpu.core + 1).max().unwrap_or(0);
-        let mut cpus: Vec<Cpu> = allowed.iter().map(|&id| known(id).unwrap_or(Cpu { id, core: alone + id, node: None })).collect();
+        let first_unused = found.iter().map(|cpu| cpu.core + 1).max().unwrap_or(0);
+        let mut cpus: Vec<Cpu> = allowed.iter().map(|&id| known(id).unwrap_or(Cpu { id, core: first_unused + id, node: None })).collect();
         if cpus.is_empty() {
             cpus = if found.is_empty() { vec![Cpu { id: 0, core: 0, node: None }] } else { found };
         }

@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "real processes, in real time")]
 
 use millpond_runtime::{
-    Open, Rt, Share,
+    Open, Rt, SchedulingClass,
     cores::{Cores, CoresConfig, EXIT_HALTED},
     placement::Placement,
     ring::RingRt,
@@ -78,9 +78,9 @@ fn idle_cores_take_less_than_a_hundredth_of_their_cpus() {
 /// Runs a child that panics on one of its two cores, and checks that the whole process halts.
 fn panicking(test: &str, part: &str) {
     let output = child(test, part);
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(EXIT_HALTED), "{output:?}");
-    assert!(said.contains("the node halts") && said.contains("on purpose"), "{said}");
+    assert!(stderr.contains("the node halts") && stderr.contains("on purpose"), "{stderr}");
 }
 
 /// The child side of [`panicking`]. The other core sleeps longer than any test runs.
@@ -100,7 +100,7 @@ fn panic_on_core_0(dir: &Path, panics: impl Fn(&RingRt) + Clone + Send + 'static
 #[test]
 fn a_panic_in_a_task_ends_the_process() {
     if let Some((_, dir)) = part() {
-        return panic_on_core_0(&dir, |rt| rt.spawn("bad", Share::Background, async { panic!("on purpose") }));
+        return panic_on_core_0(&dir, |rt| rt.spawn("bad", SchedulingClass::Background, async { panic!("on purpose") }));
     }
     panicking("a_panic_in_a_task_ends_the_process", "panic");
 }

@@ -11,26 +11,26 @@ static PEAK: AtomicUsize = AtomicUsize::new(0);
 /// The system allocator with byte counting.
 pub struct Counted;
 
-fn more(bytes: usize) {
+fn record_alloc(bytes: usize) {
     PEAK.fetch_max(LIVE.fetch_add(bytes, Relaxed) + bytes, Relaxed);
 }
 
 // SAFETY: every method delegates to the system allocator.
 unsafe impl GlobalAlloc for Counted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        more(layout.size());
+        record_alloc(layout.size());
         // SAFETY: as our caller promises.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        more(layout.size());
+        record_alloc(layout.size());
         // SAFETY: as our caller promises.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        more(size);
+        record_alloc(size);
         LIVE.fetch_sub(layout.size(), Relaxed);
         // SAFETY: as our caller promises.
         unsafe { System.realloc(at, layout, size) }

@@ -1,7 +1,7 @@
 //! A simulated single-core node with the production startup path, and its invariants.
 
 use millpond::{
-    boot::{self, Begun, Start},
+    boot::{self, Started, Start},
     node::{NodeConfig, Shared, config::{Security, TopicDefaults}, mesh},
 };
 use millpond_log::LogConfig;
@@ -28,7 +28,7 @@ const MEMORY_BYTES: usize = 64 << 20;
 /// Per-partition allowance for unaccounted memory and simulated disk contents, in bytes.
 const PARTITION_BYTES: usize = 16 << 10;
 /// Time within which all requests finish. A JoinGroup may wait for half an hour.
-const QUIET_WITHIN: Duration = Duration::from_secs(2 * 3600);
+const IDLE_WITHIN: Duration = Duration::from_secs(2 * 3600);
 
 fn config() -> NodeConfig {
     NodeConfig {
@@ -38,7 +38,7 @@ fn config() -> NodeConfig {
         log: LogConfig {
             journal_file_bytes: 1 << 20,
             journal_files_max: 4,
-            flush_bytes_max: 1 << 16,
+            commit_bytes_max: 1 << 16,
             disk_reserve_bytes: 0,
             ..LogConfig::default()
         },
@@ -46,7 +46,7 @@ fn config() -> NodeConfig {
         ip: IpAddr::from([10, 0, 0, 1]),
         tls: false,
         authenticate: false,
-        strangers: millpond::security::Strangers::new(&[0; 32]),
+        fake_credentials: millpond::security::FakeCredentials::new(&[0; 32]),
         rack: String::new(),
         join: Vec::new(),
         replace: None,
@@ -62,7 +62,7 @@ fn config() -> NodeConfig {
 /// A single-core node in the simulator.
 pub struct Node {
     sim: Sim,
-    begun: Rc<RefCell<Option<Begun<SimRt>>>>,
+    begun: Rc<RefCell<Option<Started<SimRt>>>>,
 }
 
 impl Node {
@@ -90,9 +90,9 @@ impl Node {
     }
 
     /// Asserts that the frontend eventually has no connections and holds no memory.
-    pub fn check_quiet(&self) {
-        let is = || self.begun.borrow().as_ref().map(|begun| (begun.front.connections(), begun.front.held()));
-        let quiet = self.sim.run_until(|| is() == Some((0, 0)), QUIET_WITHIN);
+    pub fn check_idle(&self) {
+        let is = || self.begun.borrow().as_ref().map(|begun| (begun.front.connections(), begun.front.memory_used()));
+        let quiet = self.sim.run_until(|| is() == Some((0, 0)), IDLE_WITHIN);
         quiet.unwrap_or_else(|stopped| panic!("connections and bytes that are left: {:?}, {stopped}", is()));
     }
 

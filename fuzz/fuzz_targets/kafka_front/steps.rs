@@ -14,19 +14,19 @@ pub struct Step {
     /// Connection index.
     pub on: usize,
     /// Action to perform.
-    pub what: What,
+    pub action: Action,
 }
 
 /// Action of a [`Step`].
-pub enum What {
+pub enum Action {
     /// A request: its API, its version, its body, and whether it comes byte by byte.
     Request(i16, i16, Vec<u8>, bool),
     /// A request with a wrong length prefix. The first field is the difference, or selects an extreme length.
-    Lying(i8, i16, i16, Vec<u8>),
+    WrongLength(i8, i16, i16, Vec<u8>),
     /// Raw bytes.
     Raw(Vec<u8>),
     /// Advances time by this many ms.
-    Pass(u64),
+    Sleep(u64),
     /// Closes the connection.
     Close,
 }
@@ -54,22 +54,22 @@ impl Input {
         let what = match (first >> 1) & 7 {
             kind @ (0 | 1 | 7) => {
                 let (key, version, body) = self.request()?;
-                What::Request(key, version, body, kind == 1)
+                Action::Request(key, version, body, kind == 1)
             }
             2 => {
                 let (version, acks) = (i16::from(self.u8()?), self.u8()?);
-                What::Request(versions::PRODUCE.key, version, produce(version, acks, &mended(self.bytes()?)), false)
+                Action::Request(versions::PRODUCE.key, version, produce(version, acks, &fix_header(self.bytes()?)), false)
             }
             3 => {
                 let lie = self.u8()? as i8;
                 let (key, version, body) = self.request()?;
-                What::Lying(lie, key, version, body)
+                Action::WrongLength(lie, key, version, body)
             }
-            4 => What::Raw(self.bytes()?),
-            5 => What::Pass(u64::from(self.u8()?) * 50),
-            _ => What::Close,
+            4 => Action::Raw(self.bytes()?),
+            5 => Action::Sleep(u64::from(self.u8()?) * 50),
+            _ => Action::Close,
         };
-        Some(Step { on: usize::from(first & 1), what })
+        Some(Step { on: usize::from(first & 1), action: what })
     }
 }
 
@@ -80,7 +80,7 @@ pub fn steps(data: Vec<u8>) -> impl Iterator<Item = Step> {
 }
 
 /// Sets a valid length, magic and checksum, which the fuzzer cannot guess.
-fn mended(mut batch: Vec<u8>) -> Vec<u8> {
+fn fix_header(mut batch: Vec<u8>) -> Vec<u8> {
     if batch.len() < BATCH_HEAD_BYTES {
         return batch;
     }

@@ -149,10 +149,10 @@ pub(crate) fn decompress(codec: Compression, bytes: &Bytes, limits: DecompressLi
         Compression::Gzip => drain(codec, flate2::read::MultiGzDecoder::new(&bytes[..]), limit),
         Compression::Lz4 => drain(codec, lz4_flex::frame::FrameDecoder::new(&bytes[..]), limit),
         Compression::Zstd => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(&bytes[..]).map_err(|e| refused(codec, e))?;
+            let mut decoder = zstd::stream::read::Decoder::with_buffer(&bytes[..]).map_err(|e| decompress_error(codec, e))?;
             // zstd allocates the window size that the frame declares, but touches only as much as it outputs.
             let window_log = (usize::BITS - limit.leading_zeros()).clamp(*ZSTD_WINDOW_LOG.start(), *ZSTD_WINDOW_LOG.end());
-            decoder.window_log_max(window_log).map_err(|e| refused(codec, e))?;
+            decoder.window_log_max(window_log).map_err(|e| decompress_error(codec, e))?;
             drain(codec, decoder, limit)
         }
         Compression::Snappy => snappy(bytes, limit),
@@ -213,7 +213,7 @@ pub(crate) fn stream<'a>(
             let window_log = if is_usual { ZSTD_WINDOW_LOG.start() } else { ZSTD_WINDOW_LOG.end() };
             let context = context.get_or_insert_with(DCtx::create);
             let mut decoder = zstd::stream::read::Decoder::with_context(bytes, context);
-            decoder.window_log_max(*window_log).map_err(|e| refused(codec, e))?;
+            decoder.window_log_max(*window_log).map_err(|e| decompress_error(codec, e))?;
             Box::new(decoder.take(end))
         }
         Compression::Snappy => Box::new(SnappyStream::new(bytes, STREAM_WHOLE_BYTES_MAX.min(limit))?.take(end)),
@@ -270,14 +270,14 @@ impl Read for SnappyStream<'_> {
     }
 }
 
-pub(crate) fn refused(codec: Compression, why: impl fmt::Display) -> BatchError {
+pub(crate) fn decompress_error(codec: Compression, why: impl fmt::Display) -> BatchError {
     BatchError::Decompress { codec, message: why.to_string() }
 }
 
 /// Reads `decoder` to the end. Fails if the output exceeds `limit`.
 fn drain(codec: Compression, decoder: impl Read, limit: usize) -> Result<Bytes, BatchError> {
     let mut out = Vec::new();
-    decoder.take((limit as u64).saturating_add(1)).read_to_end(&mut out).map_err(|e| refused(codec, e))?;
+    decoder.take((limit as u64).saturating_add(1)).read_to_end(&mut out).map_err(|e| decompress_error(codec, e))?;
     if out.len() > limit {
         return Err(BatchError::TooLarge { limit });
     }
@@ -318,17 +318,17 @@ fn xerial_block<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BatchError> {
 /// Decompresses one raw block. Its declared length is checked against snappy's maximum expansion (about 64 times) before memory is allocated.
 fn snappy_block(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
     let codec = Compression::Snappy;
-    let len = snap::raw::decompress_len(block).map_err(|e| refused(codec, e))?;
+    let len = snap::raw::decompress_len(block).map_err(|e| decompress_error(codec, e))?;
     if len > limit.saturating_sub(out.len()) {
         return Err(BatchError::TooLarge { limit });
     }
     // A two-byte snappy element yields at most 64 bytes.
     if len > block.len().saturating_mul(64) {
-        return Err(refused(codec, format!("a block of {} bytes cannot decompress to {len} bytes", block.len())));
+        return Err(decompress_error(codec, format!("a block of {} bytes cannot decompress to {len} bytes", block.len())));
     }
     let from = out.len();
     out.resize(from + len, 0);
-    let n = snap::raw::Decoder::new().decompress(block, &mut out[from..]).map_err(|e| refused(codec, e))?;
+    let n = snap::raw::Decoder::new().decompress(block, &mut out[from..]).map_err(|e| decompress_error(codec, e))?;
     out.truncate(from + n);
     Ok(())
 }

@@ -17,7 +17,7 @@ const TRANSACTIONAL: u16 = 0x10;
 pub(crate) const CONTROL: u16 = 0x20;
 pub(crate) const DELETE_HORIZON: u16 = 0x40;
 /// Attribute bits that a producer may set.
-pub(crate) const OF_PRODUCERS: u16 = COMPRESSION_MASK | TRANSACTIONAL;
+pub(crate) const PRODUCER_ATTRIBUTES: u16 = COMPRESSION_MASK | TRANSACTIONAL;
 
 /// Source of a batch's timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

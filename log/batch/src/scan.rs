@@ -55,14 +55,14 @@ pub fn find(batch: &Bytes, limits: DecompressLimits, wanted: impl Fn(u64, i64) -
 
 /// Whether the header has no max timestamp although the first record has a timestamp. Such batches were stored before [`crate::validate`] began to correct them.
 #[must_use]
-pub fn lacks_newest_timestamp(header: &Header) -> bool {
+pub fn lacks_max_timestamp(header: &Header) -> bool {
     header.max_timestamp < 0 && header.base_timestamp >= 0 && header.timestamp_type() == TimestampType::Create
 }
 
 /// Returns the largest timestamp of a batch in Unix milliseconds, or `None` if its records have none. Scans the records if the header [omits it](lacks_max_timestamp).
 #[must_use]
-pub fn newest_timestamp(batch: &Bytes, header: &Header) -> Option<i64> {
-    if !lacks_newest_timestamp(header) {
+pub fn batch_max_timestamp(batch: &Bytes, header: &Header) -> Option<i64> {
+    if !lacks_max_timestamp(header) {
         return Some(header.max_timestamp).filter(|ms| *ms >= 0);
     }
     let newest = Cell::new(header.max_timestamp);

@@ -7,7 +7,7 @@
 //! Validation reads the batch once, in steps of bounded work between which the caller may let other tasks run. It keeps no
 //! record: decompressed bytes pass through a window of [`WINDOW_BYTES`] and are dropped.
 
-mod walk;
+mod parser;
 
 use crate::{
     BatchError, Compression, DecompressLimits, HEADER_BYTES, Header, TimestampType,
@@ -15,7 +15,7 @@ use crate::{
     header::{self, CRC_FROM},
 };
 use std::io::Read;
-use walk::Walk;
+use parser::RecordParser;
 
 /// Size of the buffer for decompressed records.
 pub const WINDOW_BYTES: usize = 64 * 1024;
@@ -53,7 +53,7 @@ pub struct Validation<'a> {
     summed: usize,
     crc: u32,
     limits: DecompressLimits,
-    walk: Walk,
+    walk: RecordParser,
     input: Input<'a>,
 }
 
@@ -102,7 +102,7 @@ impl<'a> Validation<'a> {
         if header.batch_len != batch.len() {
             return Err(BatchError::Length { claimed: header.batch_len as i64, found: batch.len() });
         }
-        let walk = Walk::new(&header, rules);
+        let walk = RecordParser::new(&header, rules);
         Ok(Self { batch, header, summed: CRC_FROM, crc: 0, limits, walk, input: Input::Closed(scratch) })
     }
 
@@ -171,7 +171,7 @@ impl<'a> Validation<'a> {
 
 impl Stream<'_> {
     /// Decompresses and checks about [`STEP_BYTES`]; true at the end of the last record.
-    fn step(&mut self, walk: &mut Walk) -> Result<bool, BatchError> {
+    fn step(&mut self, walk: &mut RecordParser) -> Result<bool, BatchError> {
         let step_end = self.bytes + STEP_BYTES;
         loop {
             let is_last = self.fill(walk)?;
@@ -192,7 +192,7 @@ impl Stream<'_> {
     }
 
     /// Fills the window; true if nothing more will come.
-    fn fill(&mut self, walk: &Walk) -> Result<bool, BatchError> {
+    fn fill(&mut self, walk: &RecordParser) -> Result<bool, BatchError> {
         while self.filled < self.window.len() {
             let n = self.read(walk)?;
             if n == 0 {
@@ -203,8 +203,8 @@ impl Stream<'_> {
         Ok(false)
     }
 
-    fn read(&mut self, walk: &Walk) -> Result<usize, BatchError> {
-        let n = self.source.read(&mut self.window[self.filled..]).map_err(|e| compress::refused(walk.codec(), e))?;
+    fn read(&mut self, walk: &RecordParser) -> Result<usize, BatchError> {
+        let n = self.source.read(&mut self.window[self.filled..]).map_err(|e| compress::decompress_error(walk.codec(), e))?;
         self.bytes += n;
         if self.bytes > self.bytes_max {
             return Err(BatchError::TooLarge { limit: self.bytes_max });
@@ -247,7 +247,7 @@ fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
 impl Validated {
     /// Corrects the max timestamp and clears attributes that producers may not set. Returns the updated header. `batch` must be the validated batch.
     pub fn apply(self, batch: &mut [u8]) -> Header {
-        let attributes = self.header.attributes & header::OF_PRODUCERS;
+        let attributes = self.header.attributes & header::PRODUCER_ATTRIBUTES;
         let corrected = Header { attributes, max_timestamp: self.max_timestamp, ..self.header };
         if corrected == self.header { self.header } else { corrected.rewrite(batch) }
     }

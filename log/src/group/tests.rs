@@ -24,8 +24,8 @@ fn five() -> Group {
     }
     group.sync_all();
     let segment = Some(SegmentMark { base_offset: Offset(0), generation: 0, position: 8192 });
-    let settled = Settled { index: Index(2), term: TERM, next_offset: Offset(4), segment };
-    group.apply_settled(settled).expect("inside");
+    let flushed = Flushed { index: Index(2), term: TERM, next_offset: Offset(4), segment };
+    group.apply_flushed(flushed).expect("inside");
     group
 }
 
@@ -39,7 +39,7 @@ fn batches_take_dense_offsets_and_indexes() {
 #[test]
 fn trim_below_the_flush_position_keeps_it() {
     let group = five();
-    assert_eq!(group.trimmed(Offset(3)), Some(group.settled));
+    assert_eq!(group.trimmed(Offset(3)), Some(group.flushed));
     assert_eq!(group.trimmed(Offset(0)), None, "nothing to trim");
 }
 
@@ -55,9 +55,9 @@ fn trim_at_or_past_the_flush_position_starts_a_new_segment() {
 #[test]
 fn invalid_control_frames_are_rejected() {
     let mut group = five();
-    let note = |index, next| Settled { index: Index(index), term: TERM, next_offset: Offset(next), segment: None };
-    assert!(group.apply_settled(note(2, 4)).is_err(), "already flushed");
-    assert!(group.apply_settled(note(6, 10)).is_err(), "past the end");
+    let note = |index, next| Flushed { index: Index(index), term: TERM, next_offset: Offset(next), segment: None };
+    assert!(group.apply_flushed(note(2, 4)).is_err(), "already flushed");
+    assert!(group.apply_flushed(note(6, 10)).is_err(), "past the end");
     assert!(group.apply_trim(Offset(11), note(5, 10)).is_err(), "past the end");
     assert!(group.apply_trim(Offset(2), note(1, 2)).is_err(), "the flush position moves backwards");
     assert!(group.apply_trim(Offset(6), note(3, 6)).is_ok());

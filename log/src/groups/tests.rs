@@ -21,9 +21,9 @@ fn push(groups: &mut Groups, id: u64, file: u64) {
     });
 }
 
-fn sync(groups: &mut Groups, id: u64, settle_bytes: usize) {
+fn sync(groups: &mut Groups, id: u64, threshold_bytes: usize) {
     if let Some((index, end)) = groups.get(GroupId(id)).map(|g| (g.last_index, g.end_offset)) {
-        groups.synced(&Touched { group: GroupId(id), index, end, life: 0 }, settle_bytes);
+        groups.synced(&Touched { group: GroupId(id), index, end, incarnation: 0 }, threshold_bytes);
     }
 }
 
@@ -37,7 +37,7 @@ fn unflushed_entries_pin_their_journal_file() {
     push(&mut groups, 1, 2);
     assert_eq!(groups.needed_file(), Some(1));
     groups.release(GroupId(1), Index(1), Offset(0));
-    assert_eq!(groups.by_need().collect::<Vec<_>>(), [(1, GroupId(2)), (2, GroupId(1))]);
+    assert_eq!(groups.by_oldest_file().collect::<Vec<_>>(), [(1, GroupId(2)), (2, GroupId(1))]);
     groups.remove(GroupId(2));
     assert_eq!(groups.needed_file(), Some(1), "until the drop is synced, a crash would bring the group back");
     groups.forget(GroupId(2));
@@ -76,7 +76,7 @@ fn largest_orders_groups_by_flushable_bytes() {
     assert_eq!(largest(&groups, 10), [5, 2, 3, 1]);
     assert_eq!(largest(&groups, 0), [0_u64; 0]);
     // Flushed, but the frame is not yet synced: the entries still use memory, and another flush would free little.
-    groups.get_mut(GroupId(5)).expect("it is there").settled.index = Index(8);
+    groups.get_mut(GroupId(5)).expect("it is there").flushed.index = Index(8);
     assert_eq!(largest(&groups, 10), [2, 3, 1]);
     groups.release(GroupId(5), Index(8), Offset(0));
     assert_eq!(largest(&groups, 10), [2, 3, 1, 5]);
@@ -89,7 +89,7 @@ fn only_synced_entries_are_flushed() {
     push(&mut groups, 1, 1);
     sync(&mut groups, 1, 1);
     push(&mut groups, 1, 1);
-    let indexes: Vec<u64> = groups.settleable(GroupId(1), Index(u64::MAX), 10_000).iter().map(|e| e.entry.index.0).collect();
+    let indexes: Vec<u64> = groups.flushable(GroupId(1), Index(u64::MAX), 10_000).iter().map(|e| e.entry.index.0).collect();
     assert_eq!(indexes, [1]);
 }
 
@@ -165,16 +165,16 @@ fn truncated_entries_pin_their_file_until_synced() {
     let file = groups.get(GroupId(1)).and_then(|g| g.tail.needed_file());
     groups.truncate(GroupId(1), &gone, file.expect("nothing is flushed"));
     groups.check();
-    assert_eq!((file, groups.needed_file(), groups.unsettled_bytes()), (Some(3), Some(3), 0), "a crash now would bring them back");
-    groups.let_go(3);
+    assert_eq!((file, groups.needed_file(), groups.unflushed_bytes()), (Some(3), Some(3), 0), "a crash now would bring them back");
+    groups.unpin(3);
     assert_eq!(groups.needed_file(), None);
 }
 
 #[test]
 fn flush_thresholds_are_staggered() {
     let bytes: usize = 4 << 20;
-    let of = |node, id, settled| enough(node, GroupId(id), Index(settled), bytes);
-    let all: Vec<usize> = (0..16).flat_map(|id| [0, 1000, 2000].map(|settled| of(1, id, settled))).collect();
+    let of = |node, id, flushed| flush_threshold(node, GroupId(id), Index(flushed), bytes);
+    let all: Vec<usize> = (0..16).flat_map(|id| [0, 1000, 2000].map(|flushed| of(1, id, flushed))).collect();
     assert!(all.iter().all(|one| (bytes / 2..=bytes).contains(one)), "{all:?}");
     for eighth in 4..8 {
         let within = all.iter().filter(|one| (bytes / 8 * eighth..bytes / 8 * (eighth + 1)).contains(*one)).count();

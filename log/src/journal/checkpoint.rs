@@ -14,7 +14,7 @@
 //!
 //! A journal file begins with a checkpoint: one frame per group with its state before the file's first entry, then `CheckpointEnd` with the group count. Recovery uses only the checkpoint of the oldest file.
 
-use super::format::{FormatError, Settled};
+use super::format::{FormatError, Flushed};
 use crate::{config::GroupConfig, group::Group, producers::Producers, replica::Replica};
 use bytes::BufMut;
 use millpond_runtime::{GroupId, Index, Offset, codec::Reader};
@@ -36,7 +36,7 @@ fn read_opt(r: &mut Reader<'_>) -> Result<Option<u64>, FormatError> {
     match r.u8()? {
         0 => Ok(None),
         1 => Ok(Some(r.u64()?)),
-        other => Err(FormatError::Shape { what: format!("flag of an optional number is {other}") }),
+        other => Err(FormatError::Invalid { what: format!("flag of an optional number is {other}") }),
     }
 }
 
@@ -59,7 +59,7 @@ pub fn encode_config(config: &GroupConfig, out: &mut Vec<u8>) {
 pub fn decode_config(r: &mut Reader<'_>) -> Result<GroupConfig, FormatError> {
     let version = r.u8()?;
     if version != SETTINGS_VERSION && version != SETTINGS_VERSION_1 {
-        return Err(FormatError::Shape { what: format!("settings of version {version}, this build reads {SETTINGS_VERSION}") });
+        return Err(FormatError::Invalid { what: format!("settings of version {version}, this build reads {SETTINGS_VERSION}") });
     }
     let (retention_ms, retention_bytes) = (read_opt(r)?, read_opt(r)?);
     let (segment_bytes, segment_ms, flags) = (r.u64()?, r.u64()?, r.u8()?);
@@ -88,7 +88,7 @@ pub fn encode_group(group: &Group, out: &mut Vec<u8>) {
     out.put_u64_le(group.last_index.0);
     out.put_u64_le(group.end_offset.0);
     out.put_i64_le(group.max_timestamp.unwrap_or(i64::MIN));
-    group.settled.encode(out);
+    group.flushed.encode(out);
     group.producers.encode(out);
     group.replica.iter().for_each(|replica| replica.encode(out));
 }
@@ -101,12 +101,12 @@ pub fn decode_group(id: GroupId, r: &mut Reader<'_>) -> Result<Group, FormatErro
     group.end_offset = Offset(r.u64()?);
     let max_timestamp = r.i64()?;
     group.max_timestamp = (max_timestamp != i64::MIN).then_some(max_timestamp);
-    group.settled = Settled::decode(r)?;
+    group.flushed = Flushed::decode(r)?;
     group.producers = Producers::decode(r)?;
     if r.left() > 0 {
         group.replica = Some(Box::new(Replica::decode(r)?));
     }
-    group.sound()?;
+    group.validate()?;
     Ok(group)
 }
 

@@ -11,7 +11,7 @@
 //! After a failed directory sync, a rename may be visible but never become durable, and later syncs do not report that. The next power loss restores the old name of a file that may have been reused since. An unused file is therefore [marked](mark) in its header after the rename, and startup marks all spare files again. Recovery removes a stale name, which it recognizes by that mark, or by a header with a different number and a nonce also found under another name.
 //! another name has, too, and removes it.
 
-use super::format::{FIRST_FLUSH, FileHeader, NOT_IN_USE};
+use super::format::{FIRST_COMMIT, FileHeader, NOT_IN_USE};
 use crate::error::Result;
 use millpond_runtime::{File, IoBuf, Open, Rt, limits::BLOCK_BYTES};
 use std::{
@@ -77,9 +77,9 @@ pub fn spare_name(seq: u64) -> String {
 }
 
 /// Creates a zero-filled spare file. Awaits `throttle` with the bytes written so far before each write. Removes the file if writing fails.
-pub async fn make_spare<R: Rt>(rt: &R, dir: &Path, seq: u64, len: u64, turn: impl AsyncFn(u64)) -> Result<()> {
+pub async fn make_spare<R: Rt>(rt: &R, dir: &Path, seq: u64, len: u64, throttle: impl AsyncFn(u64)) -> Result<()> {
     let tmp = dir.join(format!("{seq:08}.tmp"));
-    let made = write_zeros(rt, &tmp, len, turn).await;
+    let made = write_zeros(rt, &tmp, len, throttle).await;
     if let Err(error) = made {
         // Free the space in case the disk is full. If this fails too, the next startup removes the file.
         let _ = rt.remove(&tmp).await;
@@ -90,11 +90,11 @@ pub async fn make_spare<R: Rt>(rt: &R, dir: &Path, seq: u64, len: u64, turn: imp
     Ok(())
 }
 
-async fn write_zeros<R: Rt>(rt: &R, path: &Path, len: u64, turn: impl AsyncFn(u64)) -> Result<()> {
+async fn write_zeros<R: Rt>(rt: &R, path: &Path, len: u64, throttle: impl AsyncFn(u64)) -> Result<()> {
     let file = rt.open(path, Open::Create).await?;
     let mut at = 0;
     while at < len {
-        turn(at).await;
+        throttle(at).await;
         let piece = ZEROS_AT_ONCE.min(len - at) as usize;
         let mut buf = file.buf(piece);
         buf.put_zeros(piece);
@@ -152,5 +152,5 @@ pub async fn retire<R: Rt>(rt: &R, dir: &Path, file: Rc<JournalFile<R>>) -> Resu
 /// Returns the bytes available for commits in a file of this length.
 #[must_use]
 pub fn usable(file_len: u64) -> u64 {
-    file_len.saturating_sub(FIRST_FLUSH)
+    file_len.saturating_sub(FIRST_COMMIT)
 }

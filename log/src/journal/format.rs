@@ -35,7 +35,7 @@ use millpond_runtime::{GroupId, Index, Offset, Term, codec::Reader, limits::BLOC
 /// The first bytes of a journal file.
 pub const FILE_MAGIC: [u8; 4] = *b"MPJ1";
 /// The first bytes of a commit.
-pub const FLUSH_MAGIC: [u8; 4] = *b"MPJF";
+pub const COMMIT_MAGIC: [u8; 4] = *b"MPJF";
 /// The version of this layout.
 pub const VERSION: u32 = 1;
 /// The `file_seq` that marks a file as unused, regardless of its name.
@@ -43,11 +43,11 @@ pub const NOT_IN_USE: u64 = 0;
 /// Length of a file header, in bytes. It has a block for itself.
 pub const FILE_HEADER_BYTES: usize = 64;
 /// Length of a commit header, in bytes.
-pub const FLUSH_HEADER_BYTES: usize = 64;
+pub const COMMIT_HEADER_BYTES: usize = 64;
 /// Length of a frame's head, in bytes.
 pub const FRAME_HEAD_BYTES: usize = 36;
 /// Position of the first commit in a file.
-pub const FIRST_FLUSH: u64 = BLOCK_BYTES as u64;
+pub const FIRST_COMMIT: u64 = BLOCK_BYTES as u64;
 
 /// Header in block 0 of a journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct FileHeader {
     /// The node that wrote it.
     pub node_id: u64,
     /// Number of the log directory.
-    pub home: u16,
+    pub log_dir: u16,
     /// Sequence number of the file, from 1; [`NOT_IN_USE`] for a spare file.
     pub file_seq: u64,
     /// Random value chosen each time the file is created or recycled.
@@ -95,20 +95,20 @@ pub enum FormatError {
     },
     /// A length or field is invalid.
     #[error("{what}")]
-    Shape {
+    Invalid {
         /// Description of the invalid value.
         what: String,
     },
 }
 
-impl From<millpond_runtime::codec::Short> for FormatError {
-    fn from(short: millpond_runtime::codec::Short) -> Self {
-        Self::Shape { what: short.to_string() }
+impl From<millpond_runtime::codec::UnexpectedEof> for FormatError {
+    fn from(short: millpond_runtime::codec::UnexpectedEof) -> Self {
+        Self::Invalid { what: short.to_string() }
     }
 }
 
-fn shape<T>(what: impl Into<String>) -> Result<T, FormatError> {
-    Err(FormatError::Shape { what: what.into() })
+fn invalid<T>(what: impl Into<String>) -> Result<T, FormatError> {
+    Err(FormatError::Invalid { what: what.into() })
 }
 
 fn check_magic(bytes: &[u8], expected: [u8; 4]) -> Result<(), FormatError> {
@@ -132,7 +132,7 @@ impl FileHeader {
         at.put_u32_le(VERSION);
         at.put_u64_le(self.cluster_id);
         at.put_u64_le(self.node_id);
-        at.put_u16_le(self.home);
+        at.put_u16_le(self.log_dir);
         at.put_bytes(0, 6);
         at.put_u64_le(self.file_seq);
         at.put_u64_le(self.nonce);
@@ -151,7 +151,7 @@ impl FileHeader {
         let header = Self {
             cluster_id: r.u64()?,
             node_id: r.u64()?,
-            home: r.u16()?,
+            log_dir: r.u16()?,
             file_seq: {
                 r.take(6)?;
                 r.u64()?
@@ -171,13 +171,13 @@ impl FileHeader {
 
 /// Header at the start of a journal commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FlushHeader {
+pub struct CommitHeader {
     /// Frames in the body.
     pub frames: u32,
     /// Nonce of the file's current incarnation.
     pub nonce: u64,
     /// Sequence number of the commit, from 1 and across files.
-    pub flush_seq: u64,
+    pub commit_seq: u64,
     /// Byte position in the file.
     pub position: u64,
     /// Length of the frames, in bytes, without padding.
@@ -188,22 +188,22 @@ pub struct FlushHeader {
     pub prev_crc: u32,
 }
 
-impl FlushHeader {
+impl CommitHeader {
     /// Returns the commit's on-disk length in bytes, a whole number of blocks.
     #[must_use]
     pub fn disk_len(&self) -> u64 {
-        flush_disk_len(self.body_len as usize)
+        commit_disk_len(self.body_len as usize)
     }
 
     /// Encodes the header. The last four bytes are its CRC, the next commit's `prev_crc`.
     #[must_use]
-    pub fn encode(&self) -> [u8; FLUSH_HEADER_BYTES] {
-        let mut bytes = [0; FLUSH_HEADER_BYTES];
+    pub fn encode(&self) -> [u8; COMMIT_HEADER_BYTES] {
+        let mut bytes = [0; COMMIT_HEADER_BYTES];
         let mut at = &mut bytes[..];
-        at.put_slice(&FLUSH_MAGIC);
+        at.put_slice(&COMMIT_MAGIC);
         at.put_u32_le(self.frames);
         at.put_u64_le(self.nonce);
-        at.put_u64_le(self.flush_seq);
+        at.put_u64_le(self.commit_seq);
         at.put_u64_le(self.position);
         at.put_u32_le(self.body_len);
         at.put_u32_le(self.stamp);
@@ -215,13 +215,13 @@ impl FlushHeader {
 
     /// Decodes a header and returns it with its CRC. The caller must also check `belongs`.
     pub fn decode(bytes: &[u8]) -> Result<(Self, u32), FormatError> {
-        check_magic(bytes, FLUSH_MAGIC)?;
+        check_magic(bytes, COMMIT_MAGIC)?;
         let mut r = Reader::new(bytes);
         r.take(4)?;
         let header = Self {
             frames: r.u32()?,
             nonce: r.u64()?,
-            flush_seq: r.u64()?,
+            commit_seq: r.u64()?,
             position: r.u64()?,
             body_len: r.u32()?,
             stamp: r.u32()?,
@@ -250,8 +250,8 @@ impl FlushHeader {
 
 /// Returns the on-disk length, in bytes, of a commit with `body_len` bytes of frames.
 #[must_use]
-pub fn flush_disk_len(body_len: usize) -> u64 {
-    millpond_runtime::limits::block_up(sector::sectors_len(FLUSH_HEADER_BYTES + body_len) as u64)
+pub fn commit_disk_len(body_len: usize) -> u64 {
+    millpond_runtime::limits::block_up(sector::sectors_len(COMMIT_HEADER_BYTES + body_len) as u64)
 }
 
 /// Type of a frame; all but `Entry` are control frames. The discriminant is stored on disk.
@@ -269,7 +269,7 @@ pub enum FrameKind {
     /// A group's log start offset advanced. Payload: the new offset and flush position.
     Trim = 5,
     /// A group's entries up to `index` are in synced segments. Payload: `Flushed`.
-    Settled = 6,
+    Flushed = 6,
     /// A group as it was when the file began. Payload: see `checkpoint`.
     CheckpointGroup = 7,
     /// The checkpoint is complete. Payload: number of groups.
@@ -294,7 +294,7 @@ impl FrameKind {
             3 => Self::GroupAlter,
             4 => Self::GroupDrop,
             5 => Self::Trim,
-            6 => Self::Settled,
+            6 => Self::Flushed,
             7 => Self::CheckpointGroup,
             8 => Self::CheckpointEnd,
             9 => Self::Hard,
@@ -302,7 +302,7 @@ impl FrameKind {
             11 => Self::Members,
             12 => Self::Replicate,
             13 => Self::Install,
-            _ => return shape(format!("frame kind {kind} is not known")),
+            _ => return invalid(format!("frame kind {kind} is not known")),
         })
     }
 }
@@ -325,7 +325,7 @@ pub struct FrameHead {
 impl FrameHead {
     /// Returns the head of a control frame that refers to no entry.
     #[must_use]
-    pub fn note(kind: FrameKind, group: GroupId) -> Self {
+    pub fn control(kind: FrameKind, group: GroupId) -> Self {
         Self { kind, variant: 0, group, index: Index(0), term: Term(0) }
     }
 
@@ -386,7 +386,7 @@ impl<'a> Frames<'a> {
         let len = r.u32()? as usize;
         let crc = r.u32()?;
         if len < FRAME_HEAD_BYTES || len > bytes.len() {
-            return shape(format!("frame of {len} bytes where {} are left", bytes.len()));
+            return invalid(format!("frame of {len} bytes where {} are left", bytes.len()));
         }
         let computed = head_crc(bytes);
         if computed != crc {
@@ -430,7 +430,7 @@ pub struct SegmentMark {
 
 /// Flush position of a group: the end of the data in its segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Settled {
+pub struct Flushed {
     /// The last flushed entry.
     pub index: Index,
     /// Its term.
@@ -441,7 +441,7 @@ pub struct Settled {
     pub segment: Option<SegmentMark>,
 }
 
-impl Settled {
+impl Flushed {
     /// Encodes the flush position.
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.index.0);
@@ -461,7 +461,7 @@ impl Settled {
         let segment = match r.u8()? {
             0 => None,
             1 => Some(SegmentMark { base_offset: Offset(r.u64()?), generation: r.u32()?, position: r.u64()? }),
-            other => return shape(format!("segment flag {other}")),
+            other => return invalid(format!("segment flag {other}")),
         };
         Ok(Self { index, term, next_offset, segment })
     }

@@ -2,7 +2,7 @@
 //!
 //! Entries leave a reserve for control frames. Ordinary control frames leave half of it for those that reclaim journal space (flush, drop, retention), so a full journal can always be drained. If that is exhausted too, one file beyond the configured maximum is created, for reclaiming frames only.
 
-use super::format::FIRST_FLUSH;
+use super::format::FIRST_COMMIT;
 
 /// Priority of a frame when journal space is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,9 +10,9 @@ pub(crate) enum Class {
     /// Data; may not use the reserve.
     Entry,
     /// A control frame; may use half of the reserve.
-    Note,
+    Control,
     /// A control frame that frees journal space; may use all space.
-    Relief,
+    Reclaim,
 }
 
 /// Placement of a commit.
@@ -51,8 +51,8 @@ impl Layout {
     fn must_leave(&self, class: Class) -> u64 {
         match class {
             Class::Entry => self.reserve + self.extra,
-            Class::Note => self.reserve / 2 + self.extra,
-            Class::Relief => 0,
+            Class::Control => self.reserve / 2 + self.extra,
+            Class::Reclaim => 0,
         }
     }
 
@@ -69,7 +69,7 @@ impl Layout {
             Fit::Here
         } else if self.position + len > self.file_len
             && self.prepared > 0
-            && (class == Class::Relief || self.prepared >= FIRST_FLUSH + len + self.must_leave(class))
+            && (class == Class::Reclaim || self.prepared >= FIRST_COMMIT + len + self.must_leave(class))
         {
             Fit::Next
         } else {

@@ -7,18 +7,18 @@ use super::{
     file::{self, JournalFile},
     format::FileHeader,
 };
-use crate::{error::Result, home::Home};
+use crate::{error::Result, log_dir::LogDir};
 use millpond_runtime::{Nanos, Rt, limits::block_up};
 use std::{rc::Rc, time::Duration};
 
 /// Number of prepared files to keep ready.
 const PREPARED_TARGET: usize = 1;
 /// Base zero-fill rate, in bytes per second.
-const MAKE_BYTES_PER_SECOND: u64 = 32 << 20;
+const FILL_BYTES_PER_SECOND: u64 = 32 << 20;
 /// Zero-filling may exceed the base rate up to this multiple of the bytes in the current file.
-const MAKE_TIMES: u64 = 4;
+const FILL_AHEAD_FACTOR: u64 = 4;
 /// Interval at which a throttled zero-fill checks whether it has become urgent.
-const MAKE_LOOK: Duration = Duration::from_millis(10);
+const FILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Retry delay after a disk-full error.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -70,35 +70,35 @@ enum Want {
 }
 
 /// Retires and prepares files until the journal stops.
-pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
-    while !home.stopping() {
-        match step(&home).await {
-            Ok(true) => home.rt.yield_if_needed().await,
-            Ok(false) => home.journal.files.notified().await,
+pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+    while !log_dir.stopping() {
+        match step(&log_dir).await {
+            Ok(true) => log_dir.rt.yield_if_needed().await,
+            Ok(false) => log_dir.journal.files.notified().await,
             Err(error) if error.is_disk_full() => {
-                home.note_space().await;
-                home.rt.sleep(RETRY_AFTER).await;
+                log_dir.check_disk_space().await;
+                log_dir.rt.sleep(RETRY_AFTER).await;
             }
-            Err(error) => home.fail(&format!("journal files: {error}")),
+            Err(error) => log_dir.fail(&format!("journal files: {error}")),
         }
     }
 }
 
 /// Retires or prepares one file. Returns false if there was nothing to do.
-async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
-    let journal = &home.journal;
-    let needed = home.groups.borrow().needed_file();
+async fn step<R: Rt>(log_dir: &Rc<LogDir<R>>) -> Result<bool> {
+    let journal = &log_dir.journal;
+    let needed = log_dir.groups.borrow().needed_file();
     if let Some(free) = journal.take_free(needed) {
         // The one being freed is no longer counted.
         let keep =
             free.header.file_len == journal.config.journal_file_bytes && journal.state.borrow().files() < journal.config.journal_files_max;
-        let seq = file::retire(&home.rt, &journal.dir, free).await?;
+        let seq = file::retire(&log_dir.rt, &journal.dir, free).await?;
         if keep {
             journal.state.borrow_mut().spares.insert(seq);
         } else {
             // The rename replaced any spare file of the same number left by a disk-full error.
             journal.state.borrow_mut().spares.remove(&seq);
-            home.store.handles().trash().take_all(&journal.dir, [file::spare_name(seq)]).await?;
+            log_dir.store.cache().trash().take_all(&journal.dir, [file::spare_name(seq)]).await?;
         }
         return Ok(true);
     }
@@ -112,10 +112,10 @@ async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
             let seq = journal.state.borrow().next_file_seq;
             // The disk reserve may be used to drain the journal.
             let reserve = if extra { 0 } else { journal.config.disk_reserve_bytes };
-            home.refuse_if_short(block_up(journal.config.journal_file_bytes), reserve).await?;
-            let began = home.rt.mono();
-            let turn = async |made| in_step(home, began, made).await;
-            file::make_spare(&home.rt, &journal.dir, seq, journal.config.journal_file_bytes, turn).await?;
+            log_dir.ensure_disk_space(block_up(journal.config.journal_file_bytes), reserve).await?;
+            let began = log_dir.rt.mono();
+            let pace = async |made| throttle_fill(log_dir, began, made).await;
+            file::make_spare(&log_dir.rt, &journal.dir, seq, journal.config.journal_file_bytes, pace).await?;
             let mut state = journal.state.borrow_mut();
             state.spares.insert(seq);
             state.stats.files_made += 1;
@@ -123,41 +123,41 @@ async fn step<R: Rt>(home: &Rc<Home<R>>) -> Result<bool> {
             seq
         }
     };
-    prepare_next(home, spare).await?;
+    prepare_next(log_dir, spare).await?;
     Ok(true)
 }
 
 /// Waits until the zero-fill started at `began`, with `made` bytes written, is within its rate limit.
-async fn in_step<R: Rt>(home: &Home<R>, began: Nanos, made: u64) {
+async fn throttle_fill<R: Rt>(log_dir: &LogDir<R>, began: Nanos, made: u64) {
     loop {
-        let (passed, written) = (home.rt.mono() - began, home.journal.state.borrow().position);
-        let due = u128::from(made) * 1_000_000_000 / u128::from(MAKE_BYTES_PER_SECOND);
+        let (passed, written) = (log_dir.rt.mono() - began, log_dir.journal.state.borrow().position);
+        let due = u128::from(made) * 1_000_000_000 / u128::from(FILL_BYTES_PER_SECOND);
         let due = Nanos::try_from(due).unwrap_or(Nanos::MAX);
-        if due <= passed || made <= written.saturating_mul(MAKE_TIMES) || !home.journal.room_behind(0, 0) || home.stopping() {
+        if due <= passed || made <= written.saturating_mul(FILL_AHEAD_FACTOR) || !log_dir.journal.has_capacity_after(0, 0) || log_dir.stopping() {
             return;
         }
-        home.nap(Duration::from_nanos(due - passed).min(MAKE_LOOK)).await;
+        log_dir.sleep_or_close(Duration::from_nanos(due - passed).min(FILL_POLL_INTERVAL)).await;
     }
 }
 
 /// Prepares the next file from a spare one.
-pub(crate) async fn prepare_next<R: Rt>(home: &Rc<Home<R>>, spare: u64) -> Result<()> {
-    let journal = &home.journal;
+pub(crate) async fn prepare_next<R: Rt>(log_dir: &Rc<LogDir<R>>, spare: u64) -> Result<()> {
+    let journal = &log_dir.journal;
     let file_seq = journal.state.borrow().next_file_seq;
     let header = FileHeader {
         cluster_id: journal.config.cluster_id,
         node_id: journal.config.node_id,
-        home: journal.config.home,
+        log_dir: journal.config.log_dir,
         file_seq,
-        nonce: home.rt.rand(),
+        nonce: log_dir.rt.rand(),
         file_len: journal.config.journal_file_bytes,
     };
-    let file = file::prepare(&home.rt, &journal.dir, spare, header).await?;
+    let file = file::prepare(&log_dir.rt, &journal.dir, spare, header).await?;
     let mut state = journal.state.borrow_mut();
     state.spares.remove(&spare);
     state.next_file_seq += 1;
     state.prepared.push_back(Rc::new(file));
     drop(state);
-    home.room_changed();
+    log_dir.capacity_changed();
     Ok(())
 }

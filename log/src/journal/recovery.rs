@@ -6,10 +6,10 @@
 
 use super::{
     file::{JournalFile, Name, journal_path, parse_name, retire, spare_path},
-    format::{FIRST_FLUSH, FLUSH_HEADER_BYTES, FileHeader, FlushHeader, FormatError, Frames, NOT_IN_USE},
+    format::{FIRST_COMMIT, COMMIT_HEADER_BYTES, FileHeader, CommitHeader, FormatError, Frames, NOT_IN_USE},
     replay::Replay,
-    sector::{SECTOR_BYTES, disarm, place},
-    walk::{Chain, Fault, Look, Proof, find_proof, look, read_body},
+    sector::{SECTOR_BYTES, clear_stamps, disk_offset},
+    walk::{Chain, Fault, Probe, Proof, find_proof, probe, read_body},
 };
 use crate::{
     config::LogConfig,
@@ -23,7 +23,7 @@ use std::{collections::BTreeSet, ops::Range, path::Path, rc::Rc};
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// Result of journal recovery.
-pub struct Found<R: Rt> {
+pub struct RecoveredJournal<R: Rt> {
     /// Files that hold commits, oldest first, each with whether its checkpoint is complete.
     pub live: Vec<(Rc<JournalFile<R>>, bool)>,
     /// Later files without commits.
@@ -39,9 +39,9 @@ pub struct Found<R: Rt> {
     /// The torn commit at the end, if any.
     pub torn: Option<TornTail>,
     /// Whether the last file was discarded for an incomplete checkpoint.
-    pub gave_up_file: bool,
+    pub discarded_file: bool,
     /// Commits read.
-    pub flushes: u64,
+    pub commits: u64,
     /// Bytes read.
     pub bytes: u64,
 }
@@ -91,23 +91,23 @@ struct End {
     file: usize,
     position: u64,
     /// Header of a torn commit at this position; `None` if there is no commit.
-    suspect: Option<FlushHeader>,
+    suspect: Option<CommitHeader>,
 }
 
 /// Reads the whole journal. Nothing on disk is changed but names.
-pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Found<R>> {
+pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<RecoveredJournal<R>> {
     let (seqs, spares) = list(rt, dir).await?;
     let mut files = open_all(rt, dir, &seqs, &spares, config).await?;
-    let mut found = Found {
+    let mut found = RecoveredJournal {
         live: Vec::new(),
         prepared: Vec::new(),
         spares,
-        position: FIRST_FLUSH,
+        position: FIRST_COMMIT,
         chain: Chain { next_seq: 1, prev_crc: None },
         replay: Replay::default(),
         torn: None,
-        gave_up_file: false,
-        flushes: 0,
+        discarded_file: false,
+        commits: 0,
         bytes: 0,
     };
     let Some(base) = files.first() else { return Ok(found) };
@@ -115,13 +115,13 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Fo
         found.chain.next_seq = first_seq(base).await?;
     }
     let (end, before_last) = walk_files(&files, &mut found).await?;
-    refuse_proof(&files, &end, &found.chain).await?;
+    ensure_no_later_commit(&files, &end, &found.chain).await?;
     let without = found.live.iter().position(|(_, checkpointed)| !checkpointed);
     let cut_short = without.is_some_and(|i| i > 0 && i + 1 == found.live.len());
     if (without.is_some() && !cut_short) || (found.live.is_empty() && base.header.file_seq > 1) {
         let file = &files[without.unwrap_or(0)];
         let what = "the checkpoint is damaged or missing; it was synced, since later data exists or the previous file was retired";
-        return Err(corrupt(&file.path, FIRST_FLUSH, file.header.file_len - FIRST_FLUSH, what.into()));
+        return Err(corrupt(&file.path, FIRST_COMMIT, file.header.file_len - FIRST_COMMIT, what.into()));
     }
     if let Some(header) = &end.suspect {
         let file = files[end.file].path.clone();
@@ -130,7 +130,7 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Fo
     found.prepared = files.split_off(found.live.len());
     drop(files);
     if cut_short {
-        give_up_last(rt, dir, &mut found, before_last).await?;
+        discard_last_file(rt, dir, &mut found, before_last).await?;
     }
     Ok(found)
 }
@@ -138,21 +138,21 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Fo
 /// Retires the last file, whose checkpoint was interrupted by a crash, and the prepared files after it.
 ///
 /// The file holds nothing else, and recovery could never start from it. The journal end is reset to `before`.
-async fn give_up_last<R: Rt>(rt: &R, dir: &Path, found: &mut Found<R>, before: (u64, Chain)) -> Result<()> {
+async fn discard_last_file<R: Rt>(rt: &R, dir: &Path, found: &mut RecoveredJournal<R>, before: (u64, Chain)) -> Result<()> {
     let last = found.live.pop().map(|(file, _)| file);
     // Newest first, so that a crash leaves no gap in the file numbers.
     for file in last.into_iter().chain(found.prepared.drain(..)).collect::<Vec<_>>().into_iter().rev() {
         found.spares.insert(retire(rt, dir, file).await?);
     }
     (found.position, found.chain) = before;
-    found.gave_up_file = true;
+    found.discarded_file = true;
     Ok(())
 }
 
 /// Erases a torn commit.
 ///
 /// Otherwise the next commit, if it goes to another file, would seem to prove that the torn one was synced. Also, an overwrite may itself tear inside a sector (see [`super::sector`]), so the stamps are cleared and synced before the header is erased.
-pub async fn defuse<R: Rt>(found: &Found<R>) -> Result<()> {
+pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
     let Some(torn) = &found.torn else { return Ok(()) };
     let mut files = found.live.iter().map(|(file, _)| file).chain(&found.prepared);
     let Some(file) = files.find(|file| file.path == torn.file) else {
@@ -160,11 +160,11 @@ pub async fn defuse<R: Rt>(found: &Found<R>) -> Result<()> {
         return Ok(());
     };
     let bytes = file.file.read_at(torn.position, torn.len as usize).await?;
-    let (header, _) = FlushHeader::decode(&bytes)
+    let (header, _) = CommitHeader::decode(&bytes)
         .map_err(|error| corrupt(&file.path, torn.position, torn.len, format!("commit header changed during recovery: {error}")))?;
     let mut stampless = file.file.buf(bytes.len());
     stampless.put(&bytes);
-    disarm(&header.seal(), stampless.filled());
+    clear_stamps(&header.seal(), stampless.filled());
     let mut nothing = file.file.buf(BLOCK_BYTES);
     nothing.put_zeros(BLOCK_BYTES);
     for buf in [stampless, nothing] {
@@ -175,7 +175,7 @@ pub async fn defuse<R: Rt>(found: &Found<R>) -> Result<()> {
 }
 
 /// Replays the commits of all files. Returns the end, and the position and chain before the last non-empty file.
-async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut Found<R>) -> Result<(End, (u64, Chain))> {
+async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut RecoveredJournal<R>) -> Result<(End, (u64, Chain))> {
     let mut i = 0;
     let mut before_last = (found.position, found.chain);
     loop {
@@ -185,7 +185,7 @@ async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut Found<R>) -
         found.replay.begin_file(file.header.file_seq, i == 0);
         let (position, suspect) = walk(&mut window, found).await?;
         found.bytes += window.read;
-        if position > FIRST_FLUSH {
+        if position > FIRST_COMMIT {
             found.live.push((file.clone(), found.replay.checkpointed()));
             found.position = position;
             before_last = before;
@@ -193,60 +193,60 @@ async fn walk_files<R: Rt>(files: &[Rc<JournalFile<R>>], found: &mut Found<R>) -
         let end = End { file: i, position, suspect };
         let Some(next) = files.get(i + 1).filter(|_| end.suspect.is_none()) else { return Ok((end, before_last)) };
         let mut window = Windowed::new(next);
-        match look(window.at(FIRST_FLUSH, BLOCK_BYTES).await?, &next.header, FIRST_FLUSH, &found.chain) {
-            Look::Expected(..) if position > FIRST_FLUSH => i += 1,
-            Look::Expected(..) | Look::Later(_) => return Err(missing(file, position, &found.chain, &next.path, FIRST_FLUSH)),
-            Look::Unchained(_) => return Err(unchained(next, FIRST_FLUSH)),
-            Look::Rotten(error) => return Err(rotten(next, FIRST_FLUSH, &error)),
-            Look::Stale(_) | Look::Nothing(_) => return Ok((end, before_last)),
+        match probe(window.at(FIRST_COMMIT, BLOCK_BYTES).await?, &next.header, FIRST_COMMIT, &found.chain) {
+            Probe::Expected(..) if position > FIRST_COMMIT => i += 1,
+            Probe::Expected(..) | Probe::Later(_) => return Err(missing(file, position, &found.chain, &next.path, FIRST_COMMIT)),
+            Probe::Unchained(_) => return Err(unchained(next, FIRST_COMMIT)),
+            Probe::Corrupt(error) => return Err(corrupt_header(next, FIRST_COMMIT, &error)),
+            Probe::Stale(_) | Probe::Nothing(_) => return Ok((end, before_last)),
         }
     }
 }
 
 /// Replays the commits of one file. Returns the end position and the header of a torn commit there, if any.
-async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut Found<R>) -> Result<(u64, Option<FlushHeader>)> {
+async fn walk<R: Rt>(window: &mut Windowed<'_, R>, found: &mut RecoveredJournal<R>) -> Result<(u64, Option<CommitHeader>)> {
     let file = window.file;
-    let mut position = FIRST_FLUSH;
+    let mut position = FIRST_COMMIT;
     let mut body = Vec::new();
     while position + BLOCK_BYTES as u64 <= file.header.file_len {
-        let (header, crc) = match look(window.at(position, BLOCK_BYTES).await?, &file.header, position, &found.chain) {
-            Look::Expected(header, crc) => (header, crc),
-            Look::Later(_) => return Err(missing(file, position, &found.chain, &file.path, position)),
-            Look::Unchained(_) => return Err(unchained(file, position)),
-            Look::Rotten(error) => return Err(rotten(file, position, &error)),
-            Look::Stale(_) | Look::Nothing(_) => break,
+        let (header, crc) = match probe(window.at(position, BLOCK_BYTES).await?, &file.header, position, &found.chain) {
+            Probe::Expected(header, crc) => (header, crc),
+            Probe::Later(_) => return Err(missing(file, position, &found.chain, &file.path, position)),
+            Probe::Unchained(_) => return Err(unchained(file, position)),
+            Probe::Corrupt(error) => return Err(corrupt_header(file, position, &error)),
+            Probe::Stale(_) | Probe::Nothing(_) => break,
         };
-        let flush = window.at(position, header.disk_len() as usize).await?;
+        let commit = window.at(position, header.disk_len() as usize).await?;
         body.clear();
-        match read_body(&header, flush, &mut body) {
+        match read_body(&header, commit, &mut body) {
             Ok(()) => {}
             Err(Fault::Torn { .. }) => return Ok((position, Some(header))),
-            Err(Fault::Rotten { position }) => {
-                let what = format!("corrupt sector in commit {}", header.flush_seq);
+            Err(Fault::Corrupt { position }) => {
+                let what = format!("corrupt sector in commit {}", header.commit_seq);
                 return Err(corrupt(&file.path, position, SECTOR_BYTES as u64, what));
             }
-            Err(Fault::Senseless(error)) => return Err(senseless(file, position, header.disk_len(), &error)),
+            Err(Fault::Malformed(error)) => return Err(malformed(file, position, header.disk_len(), &error)),
         }
         for frame in Frames::new(&body) {
-            let frame = frame.map_err(|error| senseless(file, position, header.disk_len(), &error))?;
+            let frame = frame.map_err(|error| malformed(file, position, header.disk_len(), &error))?;
             let applied = found.replay.apply(&frame);
             applied.map_err(|error| {
-                let at = position + place(FLUSH_HEADER_BYTES + frame.at) as u64;
-                senseless(file, at, frame.payload.len() as u64, &error)
+                let at = position + disk_offset(COMMIT_HEADER_BYTES + frame.at) as u64;
+                malformed(file, at, frame.payload.len() as u64, &error)
             })?;
         }
         found.chain = Chain { next_seq: found.chain.next_seq + 1, prev_crc: Some(crc) };
-        found.flushes += 1;
+        found.commits += 1;
         position += header.disk_len();
     }
     Ok((position, None))
 }
 
 /// Fails if a later commit exists past the apparent end, which means that synced data is corrupt.
-async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Chain) -> Result<()> {
+async fn ensure_no_later_commit<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Chain) -> Result<()> {
     let ended = &files[end.file];
     for (i, file) in files.iter().enumerate().skip(end.file) {
-        let mut position = if i == end.file { end.position + BLOCK_BYTES as u64 } else { FIRST_FLUSH };
+        let mut position = if i == end.file { end.position + BLOCK_BYTES as u64 } else { FIRST_COMMIT };
         let mut window = Windowed::new(file);
         while position + BLOCK_BYTES as u64 <= file.header.file_len {
             let bytes = window.at(position, BLOCK_BYTES).await?;
@@ -256,7 +256,7 @@ async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Ch
             if let Some(proof) = find_proof(bytes, &file.header, position, chain) {
                 let proof = match proof {
                     Proof::Later(header) => header,
-                    Proof::Rotten(at, error) => return Err(rotten(file, at, &error)),
+                    Proof::Corrupt(at, error) => return Err(corrupt_header(file, at, &error)),
                 };
                 return Err(match &end.suspect {
                     Some(header) => corrupt(
@@ -265,15 +265,15 @@ async fn refuse_proof<R: Rt>(files: &[Rc<JournalFile<R>>], end: &End, chain: &Ch
                         header.disk_len(),
                         format!(
                             "sectors of commit {} are missing; commit {} at byte {} of {} proves that it was synced",
-                            header.flush_seq,
-                            proof.flush_seq,
+                            header.commit_seq,
+                            proof.commit_seq,
                             proof.position,
                             file.path.display()
                         ),
                     ),
                     None if i == end.file => missing(ended, end.position, chain, &file.path, proof.position),
                     // A later file holds commits, so the next file's first commit is missing.
-                    None => missing(&files[end.file + 1], FIRST_FLUSH, chain, &file.path, proof.position),
+                    None => missing(&files[end.file + 1], FIRST_COMMIT, chain, &file.path, proof.position),
                 });
             }
             position += bytes.len() as u64 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
@@ -292,23 +292,23 @@ fn unchained<R: Rt>(file: &JournalFile<R>, position: u64) -> LogError {
     corrupt(&file.path, position, BLOCK_BYTES as u64, "the commit does not follow the one before it".into())
 }
 
-fn rotten<R: Rt>(file: &JournalFile<R>, position: u64, error: &FormatError) -> LogError {
+fn corrupt_header<R: Rt>(file: &JournalFile<R>, position: u64, error: &FormatError) -> LogError {
     let what = format!("corrupt commit header: {error}");
     corrupt(&file.path, position, SECTOR_BYTES as u64, what)
 }
 
-fn senseless<R: Rt>(file: &JournalFile<R>, position: u64, len: u64, error: &FormatError) -> LogError {
+fn malformed<R: Rt>(file: &JournalFile<R>, position: u64, len: u64, error: &FormatError) -> LogError {
     corrupt(&file.path, position, len, format!("checksums are valid, but {error}"))
 }
 
 /// Returns the sequence number of the first commit in the oldest file.
 async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
     let mut window = Windowed::new(base);
-    let block = window.at(FIRST_FLUSH, BLOCK_BYTES).await?;
-    match FlushHeader::decode(block) {
-        Ok((header, _)) if header.belongs(&base.header, FIRST_FLUSH) => Ok(header.flush_seq),
-        Ok(_) => Err(corrupt(&base.path, FIRST_FLUSH, BLOCK_BYTES as u64, "the first commit belongs to another file or position".into())),
-        Err(error) => Err(corrupt(&base.path, FIRST_FLUSH, BLOCK_BYTES as u64, format!("the first commit: {error}"))),
+    let block = window.at(FIRST_COMMIT, BLOCK_BYTES).await?;
+    match CommitHeader::decode(block) {
+        Ok((header, _)) if header.belongs(&base.header, FIRST_COMMIT) => Ok(header.commit_seq),
+        Ok(_) => Err(corrupt(&base.path, FIRST_COMMIT, BLOCK_BYTES as u64, "the first commit belongs to another file or position".into())),
+        Err(error) => Err(corrupt(&base.path, FIRST_COMMIT, BLOCK_BYTES as u64, format!("the first commit: {error}"))),
     }
 }
 
@@ -369,14 +369,14 @@ async fn open<R: Rt>(rt: &R, dir: &Path, seq: u64, config: &LogConfig) -> Result
     for (what, found, ours) in [
         ("cluster", header.cluster_id, config.cluster_id),
         ("node", header.node_id, config.node_id),
-        ("log directory", u64::from(header.home), u64::from(config.home)),
+        ("log directory", u64::from(header.log_dir), u64::from(config.log_dir)),
     ] {
         if found != ours {
             return Err(LogError::Foreign { file: path, what: format!("header has {what} {found}, expected {ours}") });
         }
     }
     let len = file.len().await?;
-    if len < header.file_len || header.file_len < FIRST_FLUSH + BLOCK_BYTES as u64 {
+    if len < header.file_len || header.file_len < FIRST_COMMIT + BLOCK_BYTES as u64 {
         return Err(corrupt(
             &path,
             len,

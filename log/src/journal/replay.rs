@@ -4,7 +4,7 @@
 
 use super::{
     checkpoint::{decode_config, decode_group, encode_group},
-    format::{FormatError, Frame, FrameKind, Settled},
+    format::{FormatError, Frame, FrameKind, Flushed},
 };
 use crate::{
     entry::EntryKind,
@@ -31,8 +31,8 @@ pub struct Replay {
     complete: bool,
 }
 
-fn shape<T>(what: String) -> Result<T, FormatError> {
-    Err(FormatError::Shape { what })
+fn invalid<T>(what: String) -> Result<T, FormatError> {
+    Err(FormatError::Invalid { what })
 }
 
 impl Replay {
@@ -55,14 +55,14 @@ impl Replay {
         let head = frame.head;
         let mut r = Reader::new(frame.payload);
         if !self.complete && !matches!(head.kind, FrameKind::CheckpointGroup | FrameKind::CheckpointEnd) {
-            return shape(format!("{:?} before the end of the file's checkpoint", head.kind));
+            return invalid(format!("{:?} before the end of the file's checkpoint", head.kind));
         }
         match head.kind {
             FrameKind::CheckpointGroup => return self.checkpoint_group(head.group, &mut r),
             FrameKind::CheckpointEnd => {
                 let groups = r.u64()?;
                 if groups != self.parts {
-                    return shape(format!("checkpoint of {} groups ends with {groups}", self.parts));
+                    return invalid(format!("checkpoint of {} groups ends with {groups}", self.parts));
                 }
                 self.complete = true;
                 return Ok(());
@@ -73,19 +73,19 @@ impl Replay {
                     group.replica = Some(Box::new(Replica::new(Members::decode(&mut r)?.bytes)));
                 }
                 if self.groups.insert(head.group, group).is_some() {
-                    return shape(format!("group {} is created twice", head.group));
+                    return invalid(format!("group {} is created twice", head.group));
                 }
                 return Ok(());
             }
             _ => {}
         }
         let Some(group) = self.groups.get_mut(&head.group) else {
-            return shape(format!("{:?} of group {}, which is not known", head.kind, head.group));
+            return invalid(format!("{:?} of group {}, which is not known", head.kind, head.group));
         };
         match head.kind {
             FrameKind::Entry => {
                 if head.index != group.last_index.next() {
-                    return shape(format!("entry {} of group {} follows entry {}", head.index, head.group, group.last_index));
+                    return invalid(format!("entry {} of group {} follows entry {}", head.index, head.group, group.last_index));
                 }
                 push_entry(group, frame, self.file_seq)?;
                 self.entries += 1;
@@ -96,12 +96,12 @@ impl Replay {
             }
             FrameKind::Trim => {
                 let start = Offset(r.u64()?);
-                group.apply_trim(start, Settled::decode(&mut r)?)?;
-                let _ = group.tail.trim(start, group.settled.index);
+                group.apply_trim(start, Flushed::decode(&mut r)?)?;
+                let _ = group.tail.trim(start, group.flushed.index);
             }
             FrameKind::Hard => {
                 let hard = HardState::decode(&mut r)?;
-                group.check_hard(&hard).or_else(|what| shape(format!("group {}: {what}", head.group)))?;
+                group.check_hard(&hard).or_else(|what| invalid(format!("group {}: {what}", head.group)))?;
                 group.apply_hard(hard);
                 group.commit(hard.commit);
             }
@@ -110,7 +110,7 @@ impl Replay {
             }
             FrameKind::Members => {
                 let Some(replica) = &mut group.replica else {
-                    return shape(format!("members of group {}, which is not a replica", head.group));
+                    return invalid(format!("members of group {}, which is not a replica", head.group));
                 };
                 replica.members = Members::decode(&mut r)?;
             }
@@ -118,9 +118,9 @@ impl Replay {
             FrameKind::Install => {
                 let _ = group.apply_install(decode_group(head.group, &mut r)?)?;
             }
-            FrameKind::Settled => {
-                group.apply_settled(Settled::decode(&mut r)?)?;
-                let index = group.settled.index;
+            FrameKind::Flushed => {
+                group.apply_flushed(Flushed::decode(&mut r)?)?;
+                let index = group.flushed.index;
                 group.commit(index);
                 let _ = group.tail.release(index);
                 let _ = group.tail.evict(index);
@@ -144,7 +144,7 @@ impl Replay {
     /// Checks that a later checkpoint matches the replayed state.
     fn compare(&self, read: &Group) -> Result<(), FormatError> {
         let bytes = |group: &Group| {
-            let mut group = Group { producers: Default::default(), tail: Default::default(), ..group_facts(group) };
+            let mut group = Group { producers: Default::default(), tail: Default::default(), ..group_metadata(group) };
             group.queued = false;
             let mut out = Vec::new();
             encode_group(&group, &mut out);
@@ -152,8 +152,8 @@ impl Replay {
         };
         match self.groups.get(&read.id) {
             Some(ours) if bytes(ours) == bytes(read) => Ok(()),
-            Some(ours) => shape(format!("checkpoint of group {} differs: {:?} and {:?}", read.id, group_facts(read), group_facts(ours))),
-            None => shape(format!("checkpoint of group {}, which is not known", read.id)),
+            Some(ours) => invalid(format!("checkpoint of group {} differs: {:?} and {:?}", read.id, group_metadata(read), group_metadata(ours))),
+            None => invalid(format!("checkpoint of group {}, which is not known", read.id)),
         }
     }
 
@@ -162,20 +162,20 @@ impl Replay {
         let mut groups = self.groups;
         for group in groups.values_mut() {
             group.sync_all();
-            let (start, settled) = (group.start_offset, group.settled.index);
-            if start > group.lasting_offset() {
-                let end = group.lasting_offset();
-                return shape(format!("group {} starts at offset {start}, past its high watermark {end}", group.id));
+            let (start, flushed) = (group.start_offset, group.flushed.index);
+            if start > group.high_watermark() {
+                let end = group.high_watermark();
+                return invalid(format!("group {} starts at offset {start}, past its high watermark {end}", group.id));
             }
-            let _ = group.tail.trim(start, settled);
-            let _ = group.tail.release(settled);
-            let _ = group.tail.evict(settled);
-            let missing = group.last_index.0 - settled.0;
-            if group.tail.unsettled() as u64 != missing {
-                return shape(format!(
-                    "group {} has {missing} entries after the flushed entry {settled}, of which the journal holds {}",
+            let _ = group.tail.trim(start, flushed);
+            let _ = group.tail.release(flushed);
+            let _ = group.tail.evict(flushed);
+            let missing = group.last_index.0 - flushed.0;
+            if group.tail.unflushed() as u64 != missing {
+                return invalid(format!(
+                    "group {} has {missing} entries after the flushed entry {flushed}, of which the journal holds {}",
                     group.id,
-                    group.tail.unsettled()
+                    group.tail.unflushed()
                 ));
             }
         }
@@ -189,7 +189,7 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
     if let Some(replica) = &group.replica
         && replica.terms.last().is_some_and(|last| last > head.term)
     {
-        return shape(format!("entry {} of group {} has stale term {}", head.index, head.group, head.term));
+        return invalid(format!("entry {} of group {} has stale term {}", head.index, head.group, head.term));
     }
     let payload = || Bytes::copy_from_slice(frame.payload);
     if head.variant == EntryKind::Raft as u8 && group.replica.is_some() {
@@ -197,27 +197,27 @@ fn push_entry(group: &mut Group, frame: &Frame<'_>, file_seq: u64) -> Result<(),
         return Ok(());
     }
     if head.variant != EntryKind::Batch as u8 {
-        return shape(format!("entry of kind {}", head.variant));
+        return invalid(format!("entry of kind {}", head.variant));
     }
-    let header = Header::parse(frame.payload).map_err(|error| FormatError::Shape { what: error.to_string() })?;
+    let header = Header::parse(frame.payload).map_err(|error| FormatError::Invalid { what: error.to_string() })?;
     if Offset(header.base_offset) != group.end_offset || header.batch_len != frame.payload.len() {
         let (offset, end) = (header.base_offset, group.end_offset);
-        return shape(format!("batch at offset {offset} of group {}, which ends at {end}", head.group));
+        return invalid(format!("batch at offset {offset} of group {}, which ends at {end}", head.group));
     }
-    check_producer(&header).map_err(|what| FormatError::Shape { what })?;
+    check_producer(&header).map_err(|what| FormatError::Invalid { what })?;
     group.push(head.term, payload(), Some(&header), file_seq, UNKNOWN_MS);
-    group.tail.found_last();
+    group.tail.estimate_last_arrival();
     Ok(())
 }
 
 /// Copies a group without its tail and producers.
-fn group_facts(group: &Group) -> Group {
+fn group_metadata(group: &Group) -> Group {
     Group {
         start_offset: group.start_offset,
         last_index: group.last_index,
         end_offset: group.end_offset,
         max_timestamp: group.max_timestamp,
-        settled: group.settled,
+        flushed: group.flushed,
         replica: group.replica.clone(),
         ..Group::new(group.id, group.config.clone())
     }

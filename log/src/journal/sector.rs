@@ -49,7 +49,7 @@ impl Stamps {
     }
 
     /// Returns the next stamp. Never returns 0, which marks an unwritten sector.
-    pub fn draw(&mut self) -> u32 {
+    pub fn next_stamp(&mut self) -> u32 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         (mix(self.0) as u32 & !HEAD).max(1)
     }
@@ -68,7 +68,7 @@ pub enum State {
     /// Intact.
     Good,
     /// Fully written, but the checksum does not match.
-    Rotten,
+    Corrupt,
     /// Not fully written.
     Unwritten,
 }
@@ -95,7 +95,7 @@ impl Seal {
         let mut hasher = FRESH.with(Clone::clone);
         hasher.update(content);
         // CRC is linear, so the seed's contribution can be computed separately.
-        hasher.finalize() ^ crc_seed::behind_content(self.start(position))
+        hasher.finalize() ^ crc_seed::contribution(self.start(position))
     }
 
     /// Writes the trailer of a sector whose content is in place.
@@ -108,11 +108,11 @@ impl Seal {
     /// Checks a sector of the commit.
     #[must_use]
     pub fn check(&self, position: u64, sector: &[u8]) -> State {
-        let (crc, stamp) = tail(sector);
+        let (crc, stamp) = trailer(sector);
         if self.crc(position, &sector[..CONTENT_BYTES]) == crc {
             State::Good
         } else if stamp == self.stamp {
-            State::Rotten
+            State::Corrupt
         } else {
             State::Unwritten
         }
@@ -157,33 +157,33 @@ mod crc_seed {
     }
 
     /// Returns the XOR difference, after [`CONTENT_BYTES`] bytes, between seeds `start` and 0.
-    pub(super) fn behind_content(start: u32) -> u32 {
+    pub(super) fn contribution(start: u32) -> u32 {
         let [a, b, c, d] = start.to_le_bytes();
         SUMS[0][usize::from(a)] ^ SUMS[1][usize::from(b)] ^ SUMS[2][usize::from(c)] ^ SUMS[3][usize::from(d)]
     }
 }
 
 /// Returns a sector's `crc` and `stamp`.
-fn tail(sector: &[u8]) -> (u32, u32) {
+fn trailer(sector: &[u8]) -> (u32, u32) {
     let number = |at: usize| u32::from_le_bytes([sector[at], sector[at + 1], sector[at + 2], sector[at + 3]]);
     (number(CONTENT_BYTES), number(CONTENT_BYTES + 4))
 }
 
 /// Whether the undecodable first sector of a commit was fully written: it has the stamp of a valid later sector in the same block.
 #[must_use]
-pub fn head_is_rotten(nonce: u64, position: u64, flush: &[u8]) -> bool {
+pub fn head_is_corrupt(nonce: u64, position: u64, commit: &[u8]) -> bool {
     // Only the first block: later blocks may belong to an older torn commit.
-    let block = &flush[..flush.len().min(BLOCK_BYTES)];
+    let block = &commit[..commit.len().min(BLOCK_BYTES)];
     let mut sectors = block.chunks_exact(SECTOR_BYTES).zip((position..).step_by(SECTOR_BYTES));
-    let Some(ours) = sectors.next().map(|(first, _)| tail(first).1) else { return false };
+    let Some(ours) = sectors.next().map(|(first, _)| trailer(first).1) else { return false };
     let seal = Seal { nonce, stamp: ours & !HEAD };
-    ours & HEAD != 0 && sectors.any(|(sector, at)| tail(sector).1 == seal.stamp && seal.check(at, sector) == State::Good)
+    ours & HEAD != 0 && sectors.any(|(sector, at)| trailer(sector).1 == seal.stamp && seal.check(at, sector) == State::Good)
 }
 
 /// Zeroes the seal's stamp in each sector of `commit` that has it.
-pub fn disarm(seal: &Seal, flush: &mut [u8]) {
-    for sector in flush.chunks_exact_mut(SECTOR_BYTES) {
-        if tail(sector).1 & !HEAD == seal.stamp {
+pub fn clear_stamps(seal: &Seal, commit: &mut [u8]) {
+    for sector in commit.chunks_exact_mut(SECTOR_BYTES) {
+        if trailer(sector).1 & !HEAD == seal.stamp {
             sector[CONTENT_BYTES + 4..].fill(0);
         }
     }
@@ -197,16 +197,16 @@ pub fn sectors_len(content: usize) -> usize {
 
 /// Maps content offset `at` to the byte offset within the commit.
 #[must_use]
-pub fn place(at: usize) -> usize {
+pub fn disk_offset(at: usize) -> usize {
     at / CONTENT_BYTES * SECTOR_BYTES + at % CONTENT_BYTES
 }
 
 /// Appends the content in `range` to `out`, stopping early if `commit` is too short.
-pub fn copy_content(flush: &[u8], range: Range<usize>, out: &mut Vec<u8>) {
+pub fn copy_content(commit: &[u8], range: Range<usize>, out: &mut Vec<u8>) {
     let (mut at, end) = (range.start, range.end);
     while at < end {
         let n = (CONTENT_BYTES - at % CONTENT_BYTES).min(end - at);
-        let Some(piece) = flush.get(place(at)..place(at) + n) else { return };
+        let Some(piece) = commit.get(disk_offset(at)..disk_offset(at) + n) else { return };
         out.extend_from_slice(piece);
         at += n;
     }

@@ -16,8 +16,8 @@
 //! "Later" means a valid header with the right position and nonce and a higher commit number, in the rest of the file or any later file. A lower number is a remnant of an earlier crash and proves nothing.
 
 use super::{
-    format::{FLUSH_HEADER_BYTES, FileHeader, FlushHeader, FormatError, Frames},
-    sector::{SECTOR_BYTES, State, copy_content, head_is_rotten},
+    format::{COMMIT_HEADER_BYTES, FileHeader, CommitHeader, FormatError, Frames},
+    sector::{SECTOR_BYTES, State, copy_content, head_is_corrupt},
 };
 use millpond_runtime::limits::BLOCK_BYTES;
 
@@ -32,40 +32,40 @@ pub struct Chain {
 
 /// Classification of a block at which a commit may begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum Probe {
     /// The expected commit, with its header CRC. The body is not yet checked.
-    Expected(FlushHeader, u32),
+    Expected(CommitHeader, u32),
     /// A commit with a higher number: the expected one was synced and is missing.
-    Later(FlushHeader),
+    Later(CommitHeader),
     /// A commit with the expected number but the wrong `prev_crc`.
-    Unchained(FlushHeader),
+    Unchained(CommitHeader),
     /// A fully written but invalid header.
-    Rotten(FormatError),
+    Corrupt(FormatError),
     /// A commit discarded after an earlier crash.
-    Stale(FlushHeader),
+    Stale(CommitHeader),
     /// No commit of this incarnation of the file.
     Nothing(FormatError),
 }
 
 /// Classifies the block at `position`.
 #[must_use]
-pub fn look(block: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Look {
-    let (header, crc) = match FlushHeader::decode(block) {
+pub fn probe(block: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Probe {
+    let (header, crc) = match CommitHeader::decode(block) {
         Ok(read) => read,
-        Err(error) if head_is_rotten(file.nonce, position, block) => return Look::Rotten(error),
-        Err(error) => return Look::Nothing(error),
+        Err(error) if head_is_corrupt(file.nonce, position, block) => return Probe::Corrupt(error),
+        Err(error) => return Probe::Nothing(error),
     };
     if !header.belongs(file, position) {
-        return Look::Nothing(FormatError::Shape { what: "commit belongs to another position or an earlier incarnation of the file".into() });
+        return Probe::Nothing(FormatError::Invalid { what: "commit belongs to another position or an earlier incarnation of the file".into() });
     }
-    if header.flush_seq > chain.next_seq {
-        Look::Later(header)
-    } else if header.flush_seq < chain.next_seq {
-        Look::Stale(header)
+    if header.commit_seq > chain.next_seq {
+        Probe::Later(header)
+    } else if header.commit_seq < chain.next_seq {
+        Probe::Stale(header)
     } else if chain.prev_crc.is_some_and(|prev| prev != header.prev_crc) {
-        Look::Unchained(header)
+        Probe::Unchained(header)
     } else {
-        Look::Expected(header, crc)
+        Probe::Expected(header, crc)
     }
 }
 
@@ -78,39 +78,39 @@ pub enum Fault {
         position: u64,
     },
     /// A fully written sector has a bad checksum.
-    Rotten {
+    Corrupt {
         /// Byte of the file where the sector begins.
         position: u64,
     },
     /// All checksums match, but the frames are invalid.
-    Senseless(FormatError),
+    Malformed(FormatError),
 }
 
 /// Checks each sector of a commit and appends its frames to `body`. Sectors missing from `commit` count as unwritten.
-pub fn read_body(header: &FlushHeader, flush: &[u8], body: &mut Vec<u8>) -> Result<(), Fault> {
+pub fn read_body(header: &CommitHeader, commit: &[u8], body: &mut Vec<u8>) -> Result<(), Fault> {
     let mut torn = None;
     let len = header.disk_len() as usize;
     for at in (0..len).step_by(SECTOR_BYTES) {
         let position = header.position + at as u64;
         let seal = if at == 0 { header.seal().head() } else { header.seal() };
-        match flush.get(at..at + SECTOR_BYTES).map_or(State::Unwritten, |sector| seal.check(position, sector)) {
+        match commit.get(at..at + SECTOR_BYTES).map_or(State::Unwritten, |sector| seal.check(position, sector)) {
             State::Good => {}
             // Report corruption even if the commit may never have been synced.
-            State::Rotten => return Err(Fault::Rotten { position }),
+            State::Corrupt => return Err(Fault::Corrupt { position }),
             State::Unwritten => _ = torn.get_or_insert(position),
         }
     }
     if let Some(position) = torn {
         return Err(Fault::Torn { position });
     }
-    copy_content(flush, FLUSH_HEADER_BYTES..FLUSH_HEADER_BYTES + header.body_len as usize, body);
+    copy_content(commit, COMMIT_HEADER_BYTES..COMMIT_HEADER_BYTES + header.body_len as usize, body);
     let mut frames = 0u32;
     for frame in Frames::new(body) {
-        frame.map_err(Fault::Senseless)?;
+        frame.map_err(Fault::Malformed)?;
         frames += 1;
     }
     if frames != header.frames {
-        return Err(Fault::Senseless(FormatError::Shape { what: format!("{frames} frames, {} recorded", header.frames) }));
+        return Err(Fault::Malformed(FormatError::Invalid { what: format!("{frames} frames, {} recorded", header.frames) }));
     }
     Ok(())
 }
@@ -119,17 +119,17 @@ pub fn read_body(header: &FlushHeader, flush: &[u8], body: &mut Vec<u8>) -> Resu
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
     /// A commit with a higher number.
-    Later(FlushHeader),
+    Later(CommitHeader),
     /// A fully written but undecodable commit header at this file position. It cannot be left from an earlier torn commit, whose stamps were cleared.
-    Rotten(u64, FormatError),
+    Corrupt(u64, FormatError),
 }
 
 /// Searches `bytes`, whole blocks from `position`, for evidence that commit `chain.next_seq` was synced.
 #[must_use]
 pub fn find_proof(bytes: &[u8], file: &FileHeader, position: u64, chain: &Chain) -> Option<Proof> {
-    bytes.chunks(BLOCK_BYTES).zip((position..).step_by(BLOCK_BYTES)).find_map(|(block, at)| match look(block, file, at, chain) {
-        Look::Later(header) => Some(Proof::Later(header)),
-        Look::Rotten(error) => Some(Proof::Rotten(at, error)),
+    bytes.chunks(BLOCK_BYTES).zip((position..).step_by(BLOCK_BYTES)).find_map(|(block, at)| match probe(block, file, at, chain) {
+        Probe::Later(header) => Some(Proof::Later(header)),
+        Probe::Corrupt(error) => Some(Proof::Corrupt(at, error)),
         _ => None,
     })
 }

@@ -5,64 +5,64 @@
 use super::{
     Buf, State,
     file::JournalFile,
-    gather::{Gather, Then, Touched},
+    batch::{JournalBatch, AfterSync, Touched},
     layout::Class,
 };
-use crate::{config::LogConfig, home::Home, log::Advance};
+use crate::{config::LogConfig, log_dir::LogDir, log::Advance};
 use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
 use std::{rc::Rc, task::Waker};
 
 /// Below this batch size the writer yields once, so that runnable tasks can append.
-const COMPANY_BYTES: usize = 64 << 10;
+const SMALL_BATCH_BYTES: usize = 64 << 10;
 
 /// Commits up to this size are written and synced in one operation, saving an event loop iteration. Larger ones are faster in two (by half at 1 MiB).
 const ONE_OPERATION_BYTES: u64 = 128 << 10;
 
 /// Writes until the journal is closed or broken.
-pub(crate) async fn run<R: Rt>(home: Rc<Home<R>>) {
+pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     loop {
-        if home.journal.state.borrow().open.as_ref().is_some_and(|g| g.body_len() < COMPANY_BYTES) {
-            home.rt.yield_now().await;
-            wait_for_company(&home).await;
+        if log_dir.journal.state.borrow().open.as_ref().is_some_and(|g| g.body_len() < SMALL_BATCH_BYTES) {
+            log_dir.rt.yield_now().await;
+            delay_commit(&log_dir).await;
         }
-        let next = take_next(&mut home.journal.state.borrow_mut(), home.config());
+        let next = take_next(&mut log_dir.journal.state.borrow_mut(), log_dir.config());
         match next {
-            Some((gather, file)) => flush(&home, gather, file).await,
-            None if home.journal.state.borrow().closing => break,
-            None => home.journal.work.notified().await,
+            Some((batch, file)) => commit(&log_dir, batch, file).await,
+            None if log_dir.journal.state.borrow().closing => break,
+            None => log_dir.journal.work.notified().await,
         }
     }
-    home.journal.stop("closed");
+    log_dir.journal.stop("closed");
 }
 
 /// Waits briefly for more appends if the commit delay calls for it.
-async fn wait_for_company<R: Rt>(home: &Home<R>) {
-    let journal = &home.journal;
+async fn delay_commit<R: Rt>(log_dir: &LogDir<R>) {
+    let journal = &log_dir.journal;
     let entries = || journal.state.borrow().open.as_ref().map_or(0, |open| open.entries);
     let before = entries();
     let wait = {
         let mut state = journal.state.borrow_mut();
-        let gathers = state.sealed.is_empty() && before > 0 && !state.closing;
-        let bytes = state.open.as_ref().map_or(0, Gather::body_len);
-        if gathers { state.company.wait(bytes) } else { None }
+        let may_wait = state.sealed.is_empty() && before > 0 && !state.closing;
+        let bytes = state.open.as_ref().map_or(0, JournalBatch::body_len);
+        if may_wait { state.commit_delay.wait(bytes) } else { None }
     };
     if let Some(wait) = wait {
-        futures_lite::future::or(home.rt.sleep(wait), journal.together.notified()).await;
+        futures_lite::future::or(log_dir.rt.sleep(wait), journal.batch_complete.notified()).await;
         let now = entries();
-        journal.state.borrow_mut().company.waited(before, now.max(before));
+        journal.state.borrow_mut().commit_delay.waited(before, now.max(before));
     }
 }
 
 /// Writes pending batches and any due sync marker. Called before the tasks start.
-pub(crate) async fn write_pending<R: Rt>(home: &Rc<Home<R>>) {
+pub(crate) async fn write_pending<R: Rt>(log_dir: &Rc<LogDir<R>>) {
     loop {
-        let next = take_next(&mut home.journal.state.borrow_mut(), home.config());
-        let Some((gather, file)) = next else { return };
-        flush(home, gather, file).await;
+        let next = take_next(&mut log_dir.journal.state.borrow_mut(), log_dir.config());
+        let Some((batch, file)) = next else { return };
+        commit(log_dir, batch, file).await;
     }
 }
 
-type Next<R> = (Gather<Buf<R>>, Rc<JournalFile<R>>);
+type Next<R> = (JournalBatch<Buf<R>>, Rc<JournalFile<R>>);
 
 fn take_next<R: Rt>(state: &mut State<R>, config: &LogConfig) -> Option<Next<R>> {
     if state.stopped.is_some() {
@@ -74,16 +74,16 @@ fn take_next<R: Rt>(state: &mut State<R>, config: &LogConfig) -> Option<Next<R>>
         }
         state.seal();
     }
-    let gather = state.sealed.pop_front()?;
-    let live = state.live.iter().rev().find(|live| live.file.header.file_seq == gather.file_seq);
+    let batch = state.sealed.pop_front()?;
+    let live = state.live.iter().rev().find(|live| live.file.header.file_seq == batch.file_seq);
     let file = live.expect("a file stays live until all of its batches are written").file.clone();
-    Some((gather, file))
+    Some((batch, file))
 }
 
 /// Queues a sync marker if it fits in the current file without using the space reserved for reclaiming.
 fn begin_mark<R: Rt>(state: &mut State<R>, config: &LogConfig) {
     state.mark_wanted = false;
-    if !state.layout(config).fits_at(state.position, BLOCK_BYTES as u64, Class::Note) {
+    if !state.layout(config).fits_at(state.position, BLOCK_BYTES as u64, Class::Control) {
         return;
     }
     let hint = state.capacity_hint;
@@ -92,18 +92,18 @@ fn begin_mark<R: Rt>(state: &mut State<R>, config: &LogConfig) {
     state.capacity_hint = hint;
 }
 
-async fn flush<R: Rt>(home: &Rc<Home<R>>, gather: Gather<Buf<R>>, file: Rc<JournalFile<R>>) {
-    let flush_seq = home.journal.state.borrow().flush_seq;
-    let prev_crc = home.journal.state.borrow().prev_crc;
-    let (position, disk_len, is_mark) = (gather.position, gather.disk_len(), gather.body_len() == 0);
+async fn commit<R: Rt>(log_dir: &Rc<LogDir<R>>, batch: JournalBatch<Buf<R>>, file: Rc<JournalFile<R>>) {
+    let commit_seq = log_dir.journal.state.borrow().commit_seq;
+    let prev_crc = log_dir.journal.state.borrow().prev_crc;
+    let (position, disk_len, is_mark) = (batch.position, batch.disk_len(), batch.body_len() == 0);
     let mut done =
-        Done { last_lsn: gather.last_lsn, entry_bytes: gather.entry_bytes, entries: gather.entries, touched: Vec::new(), then: Vec::new() };
-    let mut gather = gather;
-    std::mem::swap(&mut done.touched, &mut gather.touched);
-    std::mem::swap(&mut done.then, &mut gather.then);
-    let (buf, crc) = gather.finish(flush_seq, prev_crc);
-    let began = home.rt.mono();
-    home.store.lane().make_way();
+        Completion { last_lsn: batch.last_lsn, entry_bytes: batch.entry_bytes, entries: batch.entries, touched: Vec::new(), after_sync: Vec::new() };
+    let mut batch = batch;
+    std::mem::swap(&mut done.touched, &mut batch.touched);
+    std::mem::swap(&mut done.after_sync, &mut batch.after_sync);
+    let (buf, crc) = batch.finish(commit_seq, prev_crc);
+    let began = log_dir.rt.mono();
+    log_dir.store.read_limiter().throttle();
     let written = if disk_len <= ONE_OPERATION_BYTES {
         file.file.write_synced_at(position, buf).await
     } else {
@@ -114,92 +114,92 @@ async fn flush<R: Rt>(home: &Rc<Home<R>>, gather: Gather<Buf<R>>, file: Rc<Journ
     };
     if let Err(error) = written {
         let why = format!("journal: {error}; a failed write or sync is not retried, since data may have been lost");
-        home.journal.stop(&why);
-        home.rt.halt(&why);
+        log_dir.journal.stop(&why);
+        log_dir.rt.halt(&why);
     }
     {
-        let mut state = home.journal.state.borrow_mut();
-        state.flush_seq += 1;
+        let mut state = log_dir.journal.state.borrow_mut();
+        state.commit_seq += 1;
         state.prev_crc = crc;
         state.marked = is_mark;
-        let took_us = (home.rt.mono() - began) / 1000;
+        let took_us = (log_dir.rt.mono() - began) / 1000;
         state.stats.record_sync(took_us);
         if done.entries > 0 {
-            state.company.synced(done.entries, took_us);
+            state.commit_delay.synced(done.entries, took_us);
         }
         state.stats.marks += u64::from(is_mark);
         state.stats.bytes_journaled += disk_len;
     }
-    complete(home, done);
+    complete(log_dir, done);
 }
 
 /// Bookkeeping to apply once a commit is synced.
-struct Done {
+struct Completion {
     last_lsn: crate::lsn::Lsn,
     entry_bytes: usize,
     entries: u64,
-    touched: Vec<super::gather::Touched>,
-    then: Vec<Then>,
+    touched: Vec<super::batch::Touched>,
+    after_sync: Vec<AfterSync>,
 }
 
-fn complete<R: Rt>(home: &Rc<Home<R>>, done: Done) {
+fn complete<R: Rt>(log_dir: &Rc<LogDir<R>>, done: Completion) {
     let advances: Vec<Advance> = {
-        let mut groups = home.groups.borrow_mut();
-        let settle_bytes = home.journal.config.settle_bytes;
-        let advance = |t: &Touched| Some(Advance { group: t.group, high_watermark: groups.synced(t, settle_bytes)? });
+        let mut groups = log_dir.groups.borrow_mut();
+        let threshold_bytes = log_dir.journal.config.flush_threshold_bytes;
+        let advance = |t: &Touched| Some(Advance { group: t.group, high_watermark: groups.synced(t, threshold_bytes)? });
         let mut advances: Vec<Advance> = done.touched.iter().filter_map(advance).collect();
-        for then in &done.then {
+        for then in &done.after_sync {
             match *then {
-                Then::Settled(group, index, segment) => groups.release(group, index, segment),
-                Then::Trimmed(group, start) => groups.trim(group, start),
-                Then::Dropped(group) => groups.forget(group),
-                Then::Truncated(file_seq) => groups.let_go(file_seq),
-                Then::Installed(group, file_seq) => {
-                    advances.extend(groups.installed(group, settle_bytes).map(|high_watermark| Advance { group, high_watermark }));
+                AfterSync::Flushed(group, index, segment) => groups.release(group, index, segment),
+                AfterSync::Trimmed(group, start) => groups.trim(group, start),
+                AfterSync::Dropped(group) => groups.forget(group),
+                AfterSync::Truncated(file_seq) => groups.unpin(file_seq),
+                AfterSync::Installed(group, file_seq) => {
+                    advances.extend(groups.installed(group, threshold_bytes).map(|high_watermark| Advance { group, high_watermark }));
                     if let Some(file_seq) = file_seq {
-                        groups.let_go(file_seq);
+                        groups.unpin(file_seq);
                     }
                 }
-                Then::Checkpointed(file_seq) => home.journal.checkpointed(file_seq),
+                AfterSync::Checkpointed(file_seq) => log_dir.journal.checkpointed(file_seq),
             }
         }
-        let cache_max = home.journal.config.tail_bytes_max.saturating_sub(groups.unsettled_bytes());
+        let cache_max = log_dir.journal.config.tail_bytes_max.saturating_sub(groups.unflushed_bytes());
         groups.evict_to(cache_max);
         advances
     };
-    let (wakers, quiet): (Vec<Waker>, bool) = {
-        let mut state = home.journal.state.borrow_mut();
+    let (wakers, idle): (Vec<Waker>, bool) = {
+        let mut state = log_dir.journal.state.borrow_mut();
         state.synced_lsn = done.last_lsn;
         state.unsynced_bytes -= done.entry_bytes;
         state.stats.entries_synced += done.entries;
-        let quiet = !state.marked && state.sealed.is_empty() && state.open.is_none();
-        (state.waiters.take(done.last_lsn).collect(), quiet)
+        let idle = !state.marked && state.sealed.is_empty() && state.open.is_none();
+        (state.waiters.take(done.last_lsn).collect(), idle)
     };
     if !advances.is_empty() {
-        home.advanced(&advances);
+        log_dir.advanced(&advances);
     }
     wakers.into_iter().for_each(Waker::wake);
-    if quiet {
-        home.journal.quiet.notify_one();
+    if idle {
+        log_dir.journal.idle.notify_one();
     }
-    home.after_flush(!done.then.is_empty());
+    log_dir.after_commit(!done.after_sync.is_empty());
 }
 
 /// Requests a sync marker once the journal has been idle for `mark_after`.
-pub(crate) async fn run_marker<R: Rt>(home: Rc<Home<R>>) {
+pub(crate) async fn run_marker<R: Rt>(log_dir: Rc<LogDir<R>>) {
     loop {
-        home.journal.quiet.notified().await;
+        log_dir.journal.idle.notified().await;
         loop {
-            let before = home.journal.state.borrow().flush_seq;
-            home.nap(home.journal.config.mark_after).await;
-            let mut state = home.journal.state.borrow_mut();
+            let before = log_dir.journal.state.borrow().commit_seq;
+            log_dir.sleep_or_close(log_dir.journal.config.mark_after).await;
+            let mut state = log_dir.journal.state.borrow_mut();
             if state.closing || state.stopped.is_some() {
                 return;
             }
-            if state.flush_seq == before {
+            if state.commit_seq == before {
                 state.mark_wanted = true;
                 drop(state);
-                home.journal.work.notify_one();
+                log_dir.journal.work.notify_one();
                 break;
             }
         }

@@ -65,8 +65,8 @@ fn idle_producers_are_evicted_first() {
         p.record(&header(id, 0, 0, 1), None, Offset(id as u64), id);
         p.check_invariants();
     }
-    assert_eq!(p.len(), PRODUCERS_MAX + 1 - FORGET_AT_ONCE);
-    let first = FORGET_AT_ONCE as i64;
+    assert_eq!(p.len(), PRODUCERS_MAX + 1 - EVICT_AT_ONCE);
+    let first = EVICT_AT_ONCE as i64;
     assert_eq!(p.check(&header(first, 0, 0, 1), 0, DAY).expect("known"), Some(Offset(first as u64)));
     assert_eq!(p.check(&header(first - 1, 0, 5, 1), 0, DAY).expect("forgotten"), None);
 }
@@ -248,9 +248,9 @@ fn a_transaction_is_open_from_its_first_batch_to_its_marker() {
     assert_eq!(p.first_open(), Some(Offset(10)));
     p.record(&marker(1, 1), end(false, 1), Offset(13), 0);
     assert_eq!(p.first_open(), Some(Offset(11)));
-    let given_up = Aborted { producer_id: 1, first: Offset(10), marker: Offset(13) };
-    assert_eq!(p.aborted(Offset(0), Offset(20)), [given_up]);
-    assert_eq!(p.aborted(Offset(13), Offset(14)), [given_up], "its marker is still to come");
+    let aborted = Aborted { producer_id: 1, first: Offset(10), marker: Offset(13) };
+    assert_eq!(p.aborted(Offset(0), Offset(20)), [aborted]);
+    assert_eq!(p.aborted(Offset(13), Offset(14)), [aborted], "its marker is still to come");
     assert_eq!(p.aborted(Offset(14), Offset(20)), []);
     assert_eq!(p.aborted(Offset(0), Offset(10)), [], "it starts after the range");
     // The marker has begun a new epoch, with sequences from 0 on.

@@ -38,9 +38,9 @@ fn replica(group: &Group) -> &Replica {
 fn truncation_restores_end_offset_timestamp_and_producers() {
     let mut group = four();
     group.commit(Index(1));
-    let gone = replica(&group).truncation(Index(1)).expect("only the first is committed");
-    assert_eq!((gone.end_offset, gone.max_timestamp), (Offset(1), Some(1_000)));
-    let _ = group.apply_truncation(&gone).expect("a valid truncation");
+    let truncation = replica(&group).truncation(Index(1)).expect("only the first is committed");
+    assert_eq!((truncation.end_offset, truncation.max_timestamp), (Offset(1), Some(1_000)));
+    let _ = group.apply_truncation(&truncation).expect("a valid truncation");
     group.check();
     assert_eq!((group.last_index, group.end_offset, group.max_timestamp), (Index(1), Offset(1), Some(1_000)));
     assert_eq!(replica(&group).terms.of(Index(2)), Some(Term(1)), "the last run is open-ended");
@@ -50,8 +50,8 @@ fn truncation_restores_end_offset_timestamp_and_producers() {
     assert!(matches!(group.producers.check(&first, 0, u64::MAX), Ok(Some(Offset(0)))), "its first one is there");
     // Truncating everything removes the producer.
     let mut none = four();
-    let gone = replica(&none).truncation(Index(0)).expect("nothing is committed");
-    let _ = none.apply_truncation(&gone).expect("a valid truncation");
+    let truncation = replica(&none).truncation(Index(0)).expect("nothing is committed");
+    let _ = none.apply_truncation(&truncation).expect("a valid truncation");
     assert!(none.producers.is_empty() && none.max_timestamp.is_none() && replica(&none).terms.last().is_none());
 }
 
@@ -68,29 +68,29 @@ fn committed_entries_cannot_be_truncated() {
 #[test]
 fn inconsistent_truncation_is_rejected() {
     let mut group = four();
-    let gone = replica(&group).truncation(Index(2)).expect("nothing is committed");
+    let truncation = replica(&group).truncation(Index(2)).expect("nothing is committed");
     for forged in [
-        Truncation { end_offset: Offset(1), ..gone.clone() },
-        Truncation { end_offset: Offset(3), ..gone.clone() },
-        Truncation { end_offset: Offset(9), ..gone.clone() },
-        Truncation { last_index: Index(4), ..gone.clone() },
+        Truncation { end_offset: Offset(1), ..truncation.clone() },
+        Truncation { end_offset: Offset(3), ..truncation.clone() },
+        Truncation { end_offset: Offset(9), ..truncation.clone() },
+        Truncation { last_index: Index(4), ..truncation.clone() },
     ] {
         assert!(group.apply_truncation(&forged).is_err(), "{forged:?}");
     }
     group.check();
     let mut late = four();
     late.last_index = Index(3);
-    assert!(late.sound().is_err(), "term 3 begins with entry 4");
-    assert!(group.apply_truncation(&gone).is_ok());
+    assert!(late.validate().is_err(), "term 3 begins with entry 4");
+    assert!(group.apply_truncation(&truncation).is_ok());
 }
 
 #[test]
 fn readers_see_what_is_both_committed_and_synced() {
     let mut group = four();
     group.commit(Index(2));
-    assert_eq!(group.lasting_offset(), Offset(0), "nothing is synced");
+    assert_eq!(group.high_watermark(), Offset(0), "nothing is synced");
     (group.synced_index, group.synced_offset) = (Index(4), Offset(3));
-    assert_eq!((group.lasting_index(), group.lasting_offset()), (Index(2), Offset(2)));
+    assert_eq!((group.durable_index(), group.high_watermark()), (Index(2), Offset(2)));
 }
 
 #[test]

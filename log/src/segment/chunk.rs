@@ -2,14 +2,14 @@
 
 use super::{
     format::{BLOCK_HEADER_BYTES, BlockHeader, BlockIndex, Codec, Damage, ENTRY_HEADER_BYTES},
-    list::{end_chunk, listed},
+    list::{end_chunk, unpadded_len},
 };
 use crate::entry::{Entry, EntryKind};
 use bytes::Bytes;
-use millpond_batch::{Compression, Header, scan::newest_timestamp};
+use millpond_batch::{Compression, Header, scan::batch_max_timestamp};
 use millpond_runtime::{
     GroupId, Index, IoBuf, Offset,
-    codec::{Reader, Short},
+    codec::{Reader, UnexpectedEof},
     limits::BLOCK_BYTES,
 };
 use zstd::bulk::Compressor;
@@ -38,7 +38,7 @@ pub struct Chunk<B = Vec<u8>> {
 }
 
 /// The block being filled at the end of the chunk.
-struct Open {
+struct OpenBlock {
     /// Position in the chunk of the block header, which is written last.
     at: usize,
     header: BlockHeader,
@@ -68,14 +68,14 @@ pub fn chunk_bytes_max(entries: &[Entry]) -> usize {
     // A block ends because it is full, or because the term does, or with the chunk.
     let terms = entries.windows(2).filter(|pair| pair[0].term != pair[1].term).count();
     let blocks = raw / BLOCK_RAW_BYTES + terms + 1;
-    listed(raw + blocks * BLOCK_HEADER_BYTES, blocks).next_multiple_of(BLOCK_BYTES)
+    unpadded_len(raw + blocks * BLOCK_HEADER_BYTES, blocks).next_multiple_of(BLOCK_BYTES)
 }
 
 /// Builds a chunk in place, entry by entry. Only compressed blocks are copied again.
 pub struct Packer<B> {
     options: ChunkOptions,
     chunk: Chunk<B>,
-    open: Option<Open>,
+    open: Option<OpenBlock>,
     /// After the last entry.
     next_index: Index,
     /// Created on first use and shared by all blocks.
@@ -101,7 +101,7 @@ impl<B: IoBuf> Packer<B> {
             self.close(full, entry.index, entry.base_offset);
         }
         let bytes = &mut self.chunk.bytes;
-        self.open.get_or_insert_with(|| Open::at(bytes, entry)).push(entry, bytes);
+        self.open.get_or_insert_with(|| OpenBlock::at(bytes, entry)).push(entry, bytes);
         self.next_index = entry.index.next();
         ended
     }
@@ -117,9 +117,9 @@ impl<B: IoBuf> Packer<B> {
     }
 
     /// Closes a block, extending its range to the start of the next one.
-    fn close(&mut self, open: Open, next_index: Index, next_offset: Offset) {
+    fn close(&mut self, open: OpenBlock, next_index: Index, next_offset: Offset) {
         let raw_len = open.raw_len(&self.chunk.bytes);
-        let Open { at, mut header, packed } = open;
+        let OpenBlock { at, mut header, packed } = open;
         header.raw_len = raw_len as u32;
         header.next_offset = next_offset;
         header.last_index = header.last_index.max(Index(next_index.0 - 1));
@@ -149,7 +149,7 @@ impl<B: IoBuf> Packer<B> {
     }
 }
 
-impl Open {
+impl OpenBlock {
     /// Starts a block at the end of `bytes`, with `entry` as its first entry.
     fn at(bytes: &mut impl IoBuf, entry: &Entry) -> Self {
         let header = BlockHeader {
@@ -185,7 +185,7 @@ impl Open {
         if entry.kind == EntryKind::Batch
             && let Ok(batch) = Header::parse(&entry.payload)
         {
-            let newest = newest_timestamp(&entry.payload, &batch).unwrap_or(i64::MIN);
+            let newest = batch_max_timestamp(&entry.payload, &batch).unwrap_or(i64::MIN);
             self.header.max_timestamp = self.header.max_timestamp.max(newest);
             if batch.compression() != Ok(Compression::None) {
                 self.packed += entry.payload.len();
@@ -195,7 +195,7 @@ impl Open {
 }
 
 /// Walks over the entries in a block's raw bytes.
-pub fn entries(raw: &Bytes) -> impl Iterator<Item = Result<(EntryKind, Bytes), Short>> {
+pub fn entries(raw: &Bytes) -> impl Iterator<Item = Result<(EntryKind, Bytes), UnexpectedEof>> {
     let mut at = 0;
     std::iter::from_fn(move || {
         if at >= raw.len() {

@@ -7,14 +7,14 @@
 //! Selection ([`pick`]) is pure. A run writes a segment of a higher generation under a temporary name, syncs it, renames it and deletes the inputs. After a crash either the inputs or the output are valid, and opening the group removes the rest. Outputs are written oldest first, so a tombstone is never removed before the records it deletes. Appends and trims continue concurrently. An output is abandoned if an input is trimmed or the group is dropped, and the run continues with the remaining segments.
 
 use super::{
-    ahead::run_len,
+    readahead::run_len,
     chunk::{Chunk, ChunkOptions, encode_chunk, entries},
     file::SegmentFile,
     format::{BlockIndex, HEADER_BYTES, SegmentHeader, SegmentName},
     group::{GroupSegments, Sealed},
-    handles::Opened,
+    cache::Opened,
     list::last_blocks,
-    newest::{KEYS_MAX, Newest, READ_BYTES},
+    key_offset_map::{KEYS_MAX, KeyOffsetMap, READ_BYTES},
 };
 use crate::{
     config::GroupConfig,
@@ -29,7 +29,7 @@ use std::{path::Path, slice};
 /// Bytes of entries buffered before a chunk is encoded.
 const PACK_BYTES: usize = 1024 * 1024;
 /// Fixed overhead of a small compacted segment: header, footer and padding. Excluded from the dirty ratio, or a tiny log would need thousands of new records to be compacted again.
-const FRAME_BYTES: u64 = 3 * BLOCK_BYTES as u64;
+const OVERHEAD_BYTES: u64 = 3 * BLOCK_BYTES as u64;
 /// Approximate number of segments waiting for `min.compaction.lag.ms` at a time.
 const WAITING_MAX: i64 = 8;
 
@@ -47,7 +47,7 @@ impl Backlog {
         let mut backlog = Self { dirty_bytes: 0, clean_bytes: 0, since_ms: i64::MAX };
         for segment in sealed {
             if is_clean(segment) {
-                backlog.clean_bytes += segment.bytes.saturating_sub(FRAME_BYTES);
+                backlog.clean_bytes += segment.bytes.saturating_sub(OVERHEAD_BYTES);
             } else {
                 backlog.add(segment.bytes, segment.created_ms);
             }
@@ -65,7 +65,7 @@ impl Backlog {
     }
 
     /// Whether `min.cleanable.dirty.ratio` is exceeded or compaction is overdue.
-    fn is_worth_it(&self, config: &GroupConfig, now_ms: i64) -> bool {
+    fn should_compact(&self, config: &GroupConfig, now_ms: i64) -> bool {
         let total = u128::from(self.dirty_bytes + self.clean_bytes);
         let is_much = u128::from(self.dirty_bytes) * 1_000_000 > total * u128::from(config.min_dirty_millionths);
         config.compact && self.dirty_bytes > 0 && (is_much || self.overdue_ms(config) <= now_ms)
@@ -77,7 +77,7 @@ fn millis(ms: u64) -> i64 {
 }
 
 /// Returns the time at which a segment satisfies `min.compaction.lag.ms`. Future timestamps are capped at the arrival time.
-fn ripe_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
+fn eligible_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
     match millis(config.min_compaction_lag_ms) {
         0 => i64::MIN,
         lag => sealed.max_timestamp.min(sealed.arrived_ms).saturating_add(lag),
@@ -86,16 +86,16 @@ fn ripe_ms(sealed: &Sealed, config: &GroupConfig) -> i64 {
 
 /// Returns the prefix of `sealed` that may be compacted. `active_base` is the base offset of the active segment according to the synced journal.
 #[must_use]
-pub fn ripe(sealed: &[Sealed], noted: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
-    let is_ripe = |s: &&Sealed| s.name.base_offset < noted && s.next_offset <= noted && ripe_ms(s, config) <= now_ms;
-    0..sealed.iter().take_while(is_ripe).count()
+pub fn eligible(sealed: &[Sealed], active_base: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
+    let is_eligible = |s: &&Sealed| s.name.base_offset < active_base && s.next_offset <= active_base && eligible_ms(s, config) <= now_ms;
+    0..sealed.iter().take_while(is_eligible).count()
 }
 
 /// Returns the range of `sealed` to compact; empty if not worthwhile. `active_base` is as for `eligible`.
 #[must_use]
-pub fn pick(sealed: &[Sealed], noted: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
-    let ripe = ripe(sealed, noted, config, now_ms);
-    if Backlog::of(&sealed[ripe.clone()]).is_worth_it(config, now_ms) { ripe } else { 0..0 }
+pub fn pick(sealed: &[Sealed], active_base: Offset, config: &GroupConfig, now_ms: i64) -> std::ops::Range<usize> {
+    let ripe = eligible(sealed, active_base, config, now_ms);
+    if Backlog::of(&sealed[ripe.clone()]).should_compact(config, now_ms) { ripe } else { 0..0 }
 }
 
 /// Records that are in no sealed segment.
@@ -116,20 +116,20 @@ pub fn seal_after_ms(config: &GroupConfig) -> i64 {
 
 /// Whether the unsealed records are old enough to seal and would then be compacted. Sealing by age alone would accumulate small segments.
 #[must_use]
-pub fn is_to_seal(sealed: &[Sealed], unsealed: Unsealed, config: &GroupConfig, now_ms: i64) -> bool {
+pub fn should_seal(sealed: &[Sealed], unsealed: Unsealed, config: &GroupConfig, now_ms: i64) -> bool {
     let mut backlog = Backlog::of(sealed);
     backlog.add(unsealed.bytes, unsealed.since_ms);
-    unsealed.since_ms.saturating_add(seal_after_ms(config)) <= now_ms && backlog.is_worth_it(config, now_ms)
+    unsealed.since_ms.saturating_add(seal_after_ms(config)) <= now_ms && backlog.should_compact(config, now_ms)
 }
 
 /// Returns the time of the next compaction check, assuming no appends; `i64::MAX` for never.
 #[must_use]
-pub fn look_again_ms(sealed: &[Sealed], unsealed: Option<Unsealed>, config: &GroupConfig, now_ms: i64) -> i64 {
+pub fn next_check_ms(sealed: &[Sealed], unsealed: Option<Unsealed>, config: &GroupConfig, now_ms: i64) -> i64 {
     if !config.compact {
         return i64::MAX;
     }
     let mut backlog = Backlog::of(sealed);
-    let waits = sealed.iter().filter(|s| !is_clean(s)).map(|s| ripe_ms(s, config)).filter(|ms| *ms > now_ms).min();
+    let waits = sealed.iter().filter(|s| !is_clean(s)).map(|s| eligible_ms(s, config)).filter(|ms| *ms > now_ms).min();
     let mut again_ms = waits.unwrap_or(i64::MAX);
     if let Some(unsealed) = unsealed {
         backlog.add(unsealed.bytes, unsealed.since_ms);
@@ -168,7 +168,7 @@ pub struct Compacted {
     /// Total size of the outputs.
     pub bytes_after: u64,
     /// Whether work was discarded because an input was trimmed or dropped.
-    pub overtaken: bool,
+    pub interrupted: bool,
 }
 
 /// Compacts the sealed segments in `range`, which must start at 0, merging them up to the segment size.
@@ -180,7 +180,7 @@ pub async fn run<R: Rt>(
     now_ms: i64,
 ) -> Result<Compacted> {
     let usual = Budget::default();
-    let budget = Budget { keys_max: usual.keys_max.min(group.handles().keys_max()) };
+    let budget = Budget { keys_max: usual.keys_max.min(group.cache().keys_max()) };
     run_within(group, range, config, level, now_ms, budget).await
 }
 
@@ -195,17 +195,17 @@ pub async fn run_within<R: Rt>(
 ) -> Result<Compacted> {
     let all = group.sealed();
     let Some(chosen) = all.get(range).filter(|c| !c.is_empty()) else { return Ok(Compacted::default()) };
-    let (newest, known) = match Newest::find(group, chosen, budget).await {
+    let (newest, known) = match KeyOffsetMap::build(group, chosen, budget).await {
         Ok(found) => found,
         // The inputs were trimmed or dropped during the scan.
-        Err(_) if !group.has(chosen) => return Ok(Compacted { overtaken: true, ..Compacted::default() }),
+        Err(_) if !group.has(chosen) => return Ok(Compacted { interrupted: true, ..Compacted::default() }),
         Err(error) => return Err(error),
     };
-    let outlives_a_trim = newest.outlives_a_trim();
-    let limits = group.handles().unpack_limits();
+    let survives_trim = newest.survives_trim();
+    let limits = group.cache().unpack_limits();
     let horizon_ms = now_ms.saturating_add(millis(config.delete_retention_ms));
     let end = chosen.last().map_or(Offset(0), |last| last.next_offset);
-    let rules = Rules { newest, limits, now_ms, horizon_ms, end };
+    let rules = Rules { key_map: newest, limits, now_ms, horizon_ms, end };
     let mut done = Compacted::default();
     let mut rest = &chosen[..known];
     let mut ordinal = 0;
@@ -221,9 +221,9 @@ pub async fn run_within<R: Rt>(
             Ok(Some(bytes)) => bytes,
             Err(error) if group.has(inputs) => return Err(error),
             Ok(None) | Err(_) => {
-                done.overtaken = true;
+                done.interrupted = true;
                 let gone = rest.iter().take_while(|s| !group.has(slice::from_ref(s))).count();
-                if gone == 0 || !outlives_a_trim {
+                if gone == 0 || !survives_trim {
                     break;
                 }
                 rest = &rest[gone..];
@@ -240,7 +240,7 @@ pub async fn run_within<R: Rt>(
 
 /// Criteria for keeping a record.
 struct Rules {
-    newest: Newest,
+    key_map: KeyOffsetMap,
     /// Must equal the limits used to build `key_map`.
     limits: DecompressLimits,
     now_ms: i64,
@@ -266,7 +266,7 @@ impl Rules {
         let filtered = filter::retain(&batch, self.limits, stamp, |record| {
             let newest = record.key.as_ref().is_none_or(|key| {
                 *ordinal += 1;
-                self.newest.keeps(*ordinal - 1, key, Offset(record.offset))
+                self.key_map.keeps(*ordinal - 1, key, Offset(record.offset))
             });
             let is_last = record.offset + 1 == self.end.0;
             let keep = newest && (is_last || !(expired && record.is_tombstone()));
@@ -288,7 +288,7 @@ impl Rules {
 
 /// Opens a sealed segment.
 pub(super) async fn open<R: Rt>(group: &GroupSegments<R>, sealed: &Sealed) -> Result<Opened<R>> {
-    group.handles().sealed(group.key(sealed.name), || group.path(sealed.name)).await
+    group.cache().sealed(group.key(sealed.name), || group.path(sealed.name)).await
 }
 
 /// Gathers kept entries and writes them as chunks.
@@ -299,7 +299,7 @@ struct Output<R: Rt> {
     pending: Vec<Entry>,
     pending_bytes: usize,
     /// End offset of the blocks written so far.
-    answered: Offset,
+    next_offset: Offset,
 }
 
 impl<R: Rt> Output<R> {
@@ -307,7 +307,7 @@ impl<R: Rt> Output<R> {
     async fn flush(&mut self, rt: &R, group: GroupId, level: i32, next: Offset) -> Result<()> {
         let Some(first) = self.pending.first_mut() else { return Ok(()) };
         // Start where the previous block ended: an offset gap belongs to the following block.
-        first.base_offset = self.answered;
+        first.base_offset = self.next_offset;
         let batch = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
         let options = ChunkOptions { group, position: self.position, level };
@@ -316,13 +316,13 @@ impl<R: Rt> Output<R> {
         self.file.write_chunk(self.position, &chunk).await?;
         self.position += chunk.bytes.len() as u64;
         self.index.extend(chunk.index);
-        self.answered = next;
+        self.next_offset = next;
         Ok(())
     }
 }
 
 /// Adds the surviving batches of a block to the output.
-fn keep_of_block<R: Rt>(out: &mut Output<R>, clean: bool, block: &BlockIndex, raw: &Bytes, rules: &Rules, ordinal: &mut u64) {
+fn filter_block<R: Rt>(out: &mut Output<R>, clean: bool, block: &BlockIndex, raw: &Bytes, rules: &Rules, ordinal: &mut u64) {
     // Drop Raft entries, which have already been applied.
     for (_, payload) in entries(raw).flatten().filter(|(kind, _)| *kind == EntryKind::Batch) {
         let Some(kept) = rules.apply(payload, clean, ordinal) else { continue };
@@ -337,13 +337,13 @@ async fn rewrite<R: Rt>(group: &GroupSegments<R>, inputs: &[Sealed], rules: &Rul
     let generation = inputs.iter().map(|s| s.name.generation).max().unwrap_or(0) + 1;
     let name = SegmentName { base_offset: inputs[0].name.base_offset, generation };
     let temporary = group.dir().join(format!("{name}.tmp"));
-    let rt = group.handles().rt();
+    let rt = group.cache().rt();
     let written = match write(group, inputs, rules, ordinal, level, (name, &temporary)).await {
         Ok(new) if group.has(inputs) => new,
-        given_up => {
+        abandoned => {
             // The file may be large and the disk full. If removal fails, the next startup removes it.
-            let _ = group.handles().trash().take_all(group.dir(), [format!("{name}.tmp")]).await;
-            return given_up.map(|_| None);
+            let _ = group.cache().trash().take_all(group.dir(), [format!("{name}.tmp")]).await;
+            return abandoned.map(|_| None);
         }
     };
     rt.rename(&temporary, &group.path(name)).await?;
@@ -360,7 +360,7 @@ async fn write<R: Rt>(
     level: i32,
     (name, temporary): (SegmentName, &Path),
 ) -> Result<Sealed> {
-    let rt = group.handles().rt();
+    let rt = group.cache().rt();
     let (first, last) = (inputs[0], inputs[inputs.len() - 1]);
     let header = SegmentHeader { generation: name.generation, ..open(group, &first).await?.file.header };
     let mut out = Output {
@@ -369,7 +369,7 @@ async fn write<R: Rt>(
         index: Vec::new(),
         pending: Vec::new(),
         pending_bytes: 0,
-        answered: first.name.base_offset,
+        next_offset: first.name.base_offset,
     };
     for sealed in inputs {
         let opened = open(group, sealed).await?;
@@ -378,7 +378,7 @@ async fn write<R: Rt>(
             let (run, behind) = rest.split_at(run_len(rest, 0, READ_BYTES));
             group.must_have(inputs)?;
             for (block, raw) in run.iter().zip(opened.file.read_blocks(rt, run).await?) {
-                keep_of_block(&mut out, is_clean(sealed), block, &raw, rules, ordinal);
+                filter_block(&mut out, is_clean(sealed), block, &raw, rules, ordinal);
                 if out.pending_bytes >= PACK_BYTES {
                     out.flush(rt, group.group(), level, block.next_offset).await?;
                 }

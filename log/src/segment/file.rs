@@ -6,13 +6,13 @@ use super::{
         BlockIndex, Codec, Damage, HEADER_BYTES, SegmentHeader, TAIL_BYTES, Tail, check_block, decode_footer, decode_tail, encode_footer,
         unpack,
     },
-    lane::Lane,
+    read_limiter::ReadLimiter,
     list::{LIST_TAIL_BYTES, decode_list, decode_list_tail},
 };
 use crate::{
     error::{LogError, Result},
-    together::join,
-    trash::User,
+    join_all::join_all,
+    trash::FileGuard,
 };
 use bytes::Bytes;
 use millpond_runtime::{File, GroupId, Index, IoBuf, Offset, Open, Rt, limits::BLOCK_BYTES};
@@ -42,9 +42,9 @@ pub enum Bound {
 pub struct SegmentFile<R: Rt> {
     file: R::File,
     /// Limits concurrent reads.
-    lane: Rc<Lane<R>>,
+    read_limiter: Rc<ReadLimiter<R>>,
     /// Keeps the trash from truncating the file after it is deleted.
-    _user: Option<Rc<User>>,
+    _guard: Option<Rc<FileGuard>>,
     /// Its path.
     pub path: PathBuf,
     /// Its header.
@@ -67,7 +67,7 @@ impl<R: Rt> SegmentFile<R> {
     /// Creates a segment with only its header. Does not sync.
     pub async fn create(rt: &R, path: PathBuf, header: SegmentHeader) -> Result<Self> {
         let file = rt.open(&path, Open::Create).await?;
-        let this = Self { file, lane: Rc::new(Lane::new(rt.clone())), _user: None, path, header };
+        let this = Self { file, read_limiter: Rc::new(ReadLimiter::new(rt.clone())), _guard: None, path, header };
         this.write(0, &header.encode()).await?;
         Ok(this)
     }
@@ -80,18 +80,18 @@ impl<R: Rt> SegmentFile<R> {
         if header.group != group {
             return Err(corrupt(&path, 0, HEADER_BYTES, Damage(format!("a segment of group {}, expected {group}", header.group))));
         }
-        Ok(Self { file, lane: Rc::new(Lane::new(rt.clone())), _user: None, path, header })
+        Ok(Self { file, read_limiter: Rc::new(ReadLimiter::new(rt.clone())), _guard: None, path, header })
     }
 
     /// Makes the file share a read limiter with other files.
-    pub(super) fn on_lane(mut self, lane: &Rc<Lane<R>>) -> Self {
-        self.lane = Rc::clone(lane);
+    pub(super) fn with_limiter(mut self, read_limiter: &Rc<ReadLimiter<R>>) -> Self {
+        self.read_limiter = Rc::clone(read_limiter);
         self
     }
 
     /// Attaches a trash guard, which must have been taken before the file was opened.
-    pub(super) fn used_by(mut self, user: Rc<User>) -> Self {
-        self._user = Some(user);
+    pub(super) fn with_guard(mut self, guard: Rc<FileGuard>) -> Self {
+        self._guard = Some(guard);
         self
     }
 
@@ -159,12 +159,12 @@ impl<R: Rt> SegmentFile<R> {
                 let footer = self.read(tail.footer, (len - tail.footer) as usize).await?;
                 decode_footer(&tail, &footer).map_err(|d| corrupt(&self.path, tail.footer, len - tail.footer, d))
             }
-            Bound::Position(end) => self.listed(rt, end).await,
+            Bound::Position(end) => self.index_from_lists(rt, end).await,
         }
     }
 
     /// Builds the index by following the block lists backwards from the chunk that ends at `end`.
-    async fn listed(&self, rt: &R, end: u64) -> Result<Vec<BlockIndex>> {
+    async fn index_from_lists(&self, rt: &R, end: u64) -> Result<Vec<BlockIndex>> {
         let group = self.header.group;
         let mut lists: Vec<Vec<BlockIndex>> = Vec::new();
         let mut at = end;
@@ -196,10 +196,10 @@ impl<R: Rt> SegmentFile<R> {
     async fn pieces(&self, position: u64, len: usize) -> Result<Vec<Piece<R>>> {
         let (from, span) = aligned(position, len);
         let one = async |at: usize| {
-            let _turn = self.lane.turn().await;
+            let _permit = self.read_limiter.acquire().await;
             self.file.read_at(from + at as u64, READ_BYTES_MAX.min(span - at)).await
         };
-        let parts = join((0..span).step_by(READ_BYTES_MAX).map(one).collect()).await;
+        let parts = join_all((0..span).step_by(READ_BYTES_MAX).map(one).collect()).await;
         let (mut skip, mut left) = ((position - from) as usize, len);
         let mut pieces = Vec::with_capacity(parts.len());
         for part in parts {
@@ -227,7 +227,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Rereads the header and index and checks that they match the copies in memory.
-    pub(super) async fn verify_frame(&self, rt: &R, bound: Bound, index: &[BlockIndex]) -> Result<()> {
+    pub(super) async fn verify_metadata(&self, rt: &R, bound: Bound, index: &[BlockIndex]) -> Result<()> {
         let head = self.file.read_at(0, BLOCK_BYTES).await?;
         let header = SegmentHeader::decode(&head).map_err(|d| corrupt(&self.path, 0, HEADER_BYTES, d))?;
         if header != self.header {

@@ -36,7 +36,7 @@
 use bytes::{Buf, BufMut};
 use millpond_runtime::{
     GroupId, Index, Offset, Term,
-    codec::{Reader, Short},
+    codec::{Reader, UnexpectedEof},
     limits::BLOCK_BYTES,
 };
 use std::fmt;
@@ -65,8 +65,8 @@ const HEADER_USED: usize = 48;
 #[error("{0}")]
 pub struct Damage(pub String);
 
-impl From<Short> for Damage {
-    fn from(short: Short) -> Self {
+impl From<UnexpectedEof> for Damage {
+    fn from(short: UnexpectedEof) -> Self {
         Self(short.to_string())
     }
 }
@@ -354,7 +354,7 @@ impl BlockIndex {
     }
 
     /// Reads what [`BlockIndex::encode`] has written.
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, Short> {
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, UnexpectedEof> {
         Ok(Self {
             position: r.u64()?,
             len: r.u32()?,

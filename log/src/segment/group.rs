@@ -10,7 +10,7 @@ use super::{
     compact::Unsealed,
     file::{Bound, SegmentFile, corrupt},
     format::{BlockIndex, Damage, HEADER_BYTES, SegmentHeader, SegmentName},
-    handles::{Handles, Key, Opened},
+    cache::{SegmentCache, Key, Opened},
     list::last_blocks,
 };
 use crate::{
@@ -89,12 +89,12 @@ struct Loaded {
 /// The sealed and active segments of one group.
 pub struct GroupSegments<R: Rt> {
     group: GroupId,
-    row: u64,
+    set_id: u64,
     dir: PathBuf,
-    handles: Rc<Handles<R>>,
+    cache: Rc<SegmentCache<R>>,
     pub(super) state: RefCell<State>,
     /// Whether the group is being dropped, which cancels compaction.
-    doomed: Cell<bool>,
+    deleted: Cell<bool>,
 }
 
 pub(super) struct State {
@@ -105,7 +105,7 @@ pub(super) struct State {
 }
 
 /// Estimates each segment's last arrival time: the creation time of the next segment, or its own max timestamp if that is later.
-fn note_arrivals(sealed: &mut [Sealed]) {
+fn estimate_arrivals(sealed: &mut [Sealed]) {
     let mut next_begun_ms = UNKNOWN_MS;
     for segment in sealed.iter_mut().rev() {
         segment.arrived_ms = next_begun_ms.max(segment.max_timestamp);
@@ -116,37 +116,37 @@ fn note_arrivals(sealed: &mut [Sealed]) {
 impl<R: Rt> GroupSegments<R> {
     /// Creates the state for a group that has never been flushed.
     #[must_use]
-    pub fn new(handles: Rc<Handles<R>>, dir: PathBuf, group: GroupId) -> Self {
+    pub fn new(cache: Rc<SegmentCache<R>>, dir: PathBuf, group: GroupId) -> Self {
         Self {
             group,
-            row: handles.begin_row(),
+            set_id: cache.next_set_id(),
             dir,
-            handles,
+            cache,
             state: RefCell::new(State { sealed: Vec::new(), active: None, dir_exists: false }),
-            doomed: Cell::new(false),
+            deleted: Cell::new(false),
         }
     }
 
     /// Marks the group as deleted, which stops compaction.
-    pub fn doom(&self) {
-        self.doomed.set(true);
+    pub fn mark_deleted(&self) {
+        self.deleted.set(true);
     }
 
     /// Opens a group's segments at startup. `mark` is the active segment according to the journal, and `start` the log start offset.
     ///
     /// Removes files left by a crash: segments that are unknown to the journal, replaced by compaction or trimmed.
     pub async fn open(
-        handles: Rc<Handles<R>>,
+        cache: Rc<SegmentCache<R>>,
         dir: PathBuf,
         group: GroupId,
         mark: Option<Mark>,
         last_index: Index,
         start: Offset,
     ) -> Result<Self> {
-        let rt = handles.rt().clone();
+        let rt = cache.rt().clone();
         let names = match rt.list(&dir).await {
             Ok(names) => names,
-            Err(e) if e.is_not_found() && mark.is_none() => return Ok(Self::new(handles, dir, group)),
+            Err(e) if e.is_not_found() && mark.is_none() => return Ok(Self::new(cache, dir, group)),
             Err(e) => return Err(e.into()),
         };
         let mut found: Vec<SegmentName> = Vec::new();
@@ -159,7 +159,7 @@ impl<R: Rt> GroupSegments<R> {
                 None => tracing::warn!(file = %dir.join(&name).display(), "ignoring unknown file in a segment directory"),
             }
         }
-        let this = Self::new(handles, dir, group);
+        let this = Self::new(cache, dir, group);
         let mut sealed: Vec<Sealed> = Vec::new();
         // Of the segments that begin at or before `start`, only the last can hold retained data. The others are not read: they may be incomplete, for example if created on a full disk.
         let bases = found.iter().map(|name| name.base_offset).chain(mark.map(|m| m.name.base_offset));
@@ -178,12 +178,12 @@ impl<R: Rt> GroupSegments<R> {
                 leftover.push(name.to_string());
                 continue;
             }
-            let facts = this.facts(name).await?;
+            let facts = this.read_metadata(name).await?;
             if facts.next_offset <= start { leftover.push(name.to_string()) } else { sealed.push(facts) }
         }
-        note_arrivals(&mut sealed);
-        this.check_row(&sealed, mark, start)?;
-        this.handles.trash().take_all(&this.dir, leftover).await?;
+        estimate_arrivals(&mut sealed);
+        this.check_contiguous(&sealed, mark, start)?;
+        this.cache.trash().take_all(&this.dir, leftover).await?;
         {
             let mut state = this.state.borrow_mut();
             // Without a mark, the process may have died between creating the directory and syncing its parent.
@@ -201,7 +201,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Checks that the segments cover all offsets from `start` to the end of the active segment.
-    fn check_row(&self, sealed: &[Sealed], mark: Option<Mark>, start: Offset) -> Result<()> {
+    fn check_contiguous(&self, sealed: &[Sealed], mark: Option<Mark>, start: Offset) -> Result<()> {
         let Some(mark) = mark else { return Ok(()) };
         let mut expected = sealed.first().map_or(mark.name.base_offset, |s| s.name.base_offset).min(start);
         let bases = sealed.iter().map(|s| (s.name, s.next_offset)).chain([(mark.name, mark.next_offset)]);
@@ -215,8 +215,8 @@ impl<R: Rt> GroupSegments<R> {
         Ok(())
     }
 
-    async fn facts(&self, name: SegmentName) -> Result<Sealed> {
-        let file = SegmentFile::open(self.handles.rt(), self.path(name), Open::Read, self.group).await?;
+    async fn read_metadata(&self, name: SegmentName) -> Result<Sealed> {
+        let file = SegmentFile::open(self.cache.rt(), self.path(name), Open::Read, self.group).await?;
         let (tail, bytes) = file.tail().await?;
         Ok(Sealed {
             name,
@@ -232,17 +232,17 @@ impl<R: Rt> GroupSegments<R> {
     /// Opens a segment. It stays readable while the handle lives, even if it is deleted.
     pub(crate) async fn open_held(&self, name: SegmentName) -> Result<Rc<SegmentFile<R>>> {
         let how = if self.state.borrow().active.as_ref().is_some_and(|a| a.name == name) { Open::ReadWrite } else { Open::Read };
-        self.handles.file(self.key(name), how, || self.path(name)).await
+        self.cache.file(self.key(name), how, || self.path(name)).await
     }
 
     /// Checks every block of every segment against its checksum and index entry.
     pub(crate) async fn verify(&self) -> Result<()> {
         let sealed = self.sealed();
         for s in &sealed {
-            let opened = self.handles.sealed(self.key(s.name), || self.path(s.name)).await?;
+            let opened = self.cache.sealed(self.key(s.name), || self.path(s.name)).await?;
             self.verify_one(&opened, Bound::Sealed, s.next_offset).await?;
         }
-        let growing = self.growing().await?;
+        let growing = self.open_active().await?;
         // It may have grown since, or been sealed and another one begun.
         let end = self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset));
         match (growing, end) {
@@ -254,7 +254,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     async fn verify_one(&self, opened: &Opened<R>, bound: Bound, end: Offset) -> Result<()> {
-        opened.file.verify_frame(self.handles.rt(), bound, &opened.index).await?;
+        opened.file.verify_metadata(self.cache.rt(), bound, &opened.index).await?;
         let mut before: Option<&BlockIndex> = None;
         for block in opened.index.iter() {
             let follows =
@@ -269,7 +269,7 @@ impl<R: Rt> GroupSegments<R> {
             }
             opened.file.verify_block(block).await?;
             before = Some(block);
-            self.handles.rt().yield_if_needed().await;
+            self.cache.rt().yield_if_needed().await;
         }
         let found = before.map_or(opened.key.1.base_offset, |last| last.next_offset);
         if found > end {
@@ -301,7 +301,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Returns the active segment's retention metadata, if it has records.
-    pub(crate) fn growing_part(&self) -> Option<Part> {
+    pub(crate) fn active_part(&self) -> Option<Part> {
         let state = self.state.borrow();
         let active = state.active.as_ref().filter(|a| a.next_offset > a.name.base_offset)?;
         let newest = active.loaded.as_ref().and_then(|loaded| loaded.index.iter().map(|b| b.max_timestamp).max());
@@ -309,7 +309,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Whether the active segment has blocks whose index is not yet loaded by `open_active`.
-    pub(crate) fn is_unread(&self) -> bool {
+    pub(crate) fn needs_index_load(&self) -> bool {
         self.state.borrow().active.as_ref().is_some_and(|a| a.loaded.is_none() && a.position > HEADER_BYTES)
     }
 
@@ -346,13 +346,13 @@ impl<R: Rt> GroupSegments<R> {
             unreachable!("a flush has at least one entry");
         };
         let (base_offset, base_index, last_index) = (first.base_offset, first.index, last.index);
-        let mut growing = self.growing().await?;
+        let mut growing = self.open_active().await?;
         // Never seal an empty segment left by a failed append: the next one would have the same name.
         let full = |position: u64, created_ms: i64| {
             let age = now_ms.saturating_sub(created_ms);
             position > HEADER_BYTES && (position >= config.segment_bytes || age >= i64::try_from(config.segment_ms).unwrap_or(i64::MAX))
         };
-        let place = self.place();
+        let place = self.active_len_and_created();
         if let (Some(opened), Some((position, created_ms))) = (&growing, place)
             && full(position, created_ms)
             && !self.is_without_records()
@@ -396,7 +396,7 @@ impl<R: Rt> GroupSegments<R> {
         options: ChunkOptions,
         before: Vec<BlockIndex>,
     ) -> Result<(usize, Vec<BlockIndex>)> {
-        let rt = self.handles.rt();
+        let rt = self.cache.rt();
         if options.level > 0 {
             let chunk = rt.offload("pack blocks", move || encode_chunk(&batch, next_offset, options, &before)).await?;
             file.write_chunk(options.position, &chunk).await?;
@@ -420,7 +420,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Returns the active segment's length and creation time, if loaded.
-    fn place(&self) -> Option<(u64, i64)> {
+    fn active_len_and_created(&self) -> Option<(u64, i64)> {
         let state = self.state.borrow();
         let active = state.active.as_ref()?;
         Some((active.position, active.loaded.as_ref()?.created_ms))
@@ -432,7 +432,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     async fn begin(&self, base_offset: Offset, base_index: Index, created_ms: i64) -> Result<Rc<SegmentFile<R>>> {
-        let rt = self.handles.rt();
+        let rt = self.cache.rt();
         if !self.state.borrow().dir_exists {
             rt.create_dir_all(&self.dir).await?;
             if let Some(parent) = self.dir.parent() {
@@ -441,10 +441,10 @@ impl<R: Rt> GroupSegments<R> {
         }
         let name = SegmentName { base_offset, generation: 0 };
         let header = SegmentHeader { group: self.group, generation: 0, base_index, base_offset, created_ms };
-        let user = self.handles.trash().user(&self.path(name));
-        let file = Rc::new(SegmentFile::create(rt, self.path(name), header).await?.on_lane(self.handles.lane()).used_by(user));
+        let guard = self.cache.trash().guard(&self.path(name));
+        let file = Rc::new(SegmentFile::create(rt, self.path(name), header).await?.with_limiter(self.cache.read_limiter()).with_guard(guard));
         rt.sync_dir(&self.dir).await?;
-        self.handles.hold(self.key(name), Rc::clone(&file), None);
+        self.cache.insert_file(self.key(name), Rc::clone(&file), None);
         let mut state = self.state.borrow_mut();
         state.dir_exists = true;
         state.active = Some(Active {
@@ -459,16 +459,16 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Opens the active segment. The first call after startup loads its index from the block lists.
-    pub(crate) async fn growing(&self) -> Result<Option<Opened<R>>> {
+    pub(crate) async fn open_active(&self) -> Result<Option<Opened<R>>> {
         let Some((name, position, next_offset)) = self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset)) else {
             return Ok(None);
         };
         let key = self.key(name);
-        let file = self.handles.file(key, Open::ReadWrite, || self.path(name)).await?;
+        let file = self.cache.file(key, Open::ReadWrite, || self.path(name)).await?;
         if let Some(index) = self.index_of(name) {
             return Ok(Some(Opened { key, file, index }));
         }
-        let index = file.index(self.handles.rt(), Bound::Position(position)).await?;
+        let index = file.index(self.cache.rt(), Bound::Position(position)).await?;
         let end = index.last().map_or(name.base_offset, |last| last.next_offset);
         if end < next_offset {
             let what = format!("blocks up to byte {position} end at offset {end}, but the journal records {next_offset}");
@@ -510,13 +510,13 @@ impl<R: Rt> GroupSegments<R> {
             arrived_ms: active.arrived_ms,
         });
         drop(state);
-        self.handles.hold(opened.key, Rc::clone(&opened.file), Some(Rc::clone(&opened.index)));
+        self.cache.insert_file(opened.key, Rc::clone(&opened.file), Some(Rc::clone(&opened.index)));
         Ok(())
     }
 
     /// Seals the active segment and starts an empty one. Once the journal records the returned mark, all flushed data can be compacted. Returns `None` if the active segment has no records.
     pub(crate) async fn roll(&self, now_ms: i64) -> Result<Option<Mark>> {
-        let Some(opened) = self.growing().await?.filter(|_| !self.is_without_records()) else { return Ok(None) };
+        let Some(opened) = self.open_active().await?.filter(|_| !self.is_without_records()) else { return Ok(None) };
         self.seal(&opened).await?;
         let Some(last) = self.state.borrow().sealed.last().copied() else { return Ok(None) };
         let file = self.begin(last.next_offset, last.last_index.next(), now_ms).await?;
@@ -552,20 +552,20 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Deletes everything, the directory too. The drop of the group has been journaled and synced.
     pub async fn remove_all(&self) -> Result<()> {
-        let rt = self.handles.rt();
+        let rt = self.cache.rt();
         {
             let mut state = self.state.borrow_mut();
             let mut gone: Vec<_> = state.sealed.drain(..).map(|s| s.name).collect();
             gone.extend(state.active.take().map(|a| a.name));
             drop(state);
-            gone.iter().for_each(|name| self.handles.forget(self.key(*name)));
+            gone.iter().for_each(|name| self.cache.forget(self.key(*name)));
         }
         let names = match rt.list(&self.dir).await {
             Ok(names) => names,
             Err(e) if e.is_not_found() => return Ok(()),
             Err(e) => return Err(e.into()),
         };
-        let trash = self.handles.trash();
+        let trash = self.cache.trash();
         let mut taken = Vec::with_capacity(names.len());
         for name in names {
             taken.push(trash.take(&self.dir.join(name)).await?);
@@ -574,19 +574,19 @@ impl<R: Rt> GroupSegments<R> {
         if let Some(parent) = self.dir.parent() {
             rt.sync_dir(parent).await?;
         }
-        trash.forget(taken.into_iter().flatten());
+        trash.enqueue(taken.into_iter().flatten());
         Ok(())
     }
 
     async fn delete(&self, names: &[SegmentName]) -> Result<()> {
-        names.iter().for_each(|name| self.handles.forget(self.key(*name)));
-        self.handles.trash().take_all(&self.dir, names.iter().map(ToString::to_string)).await
+        names.iter().for_each(|name| self.cache.forget(self.key(*name)));
+        self.cache.trash().take_all(&self.dir, names.iter().map(ToString::to_string)).await
     }
 
     /// Whether all of `segments` are still present and the group is not being dropped.
     pub(super) fn has(&self, segments: &[Sealed]) -> bool {
         let state = self.state.borrow();
-        !self.doomed.get() && segments.iter().all(|s| state.sealed.iter().any(|have| have.name == s.name))
+        !self.deleted.get() && segments.iter().all(|s| state.sealed.iter().any(|have| have.name == s.name))
     }
 
     /// Fails unless [`GroupSegments::has`] holds.
@@ -620,12 +620,12 @@ impl<R: Rt> GroupSegments<R> {
         &self.dir
     }
 
-    pub(super) fn handles(&self) -> &Rc<Handles<R>> {
-        &self.handles
+    pub(super) fn cache(&self) -> &Rc<SegmentCache<R>> {
+        &self.cache
     }
 
     pub(super) fn key(&self, name: SegmentName) -> Key {
-        (self.group, name, self.row)
+        (self.group, name, self.set_id)
     }
 
     pub(super) fn path(&self, name: SegmentName) -> PathBuf {

@@ -3,7 +3,7 @@
 //! Compacted segments cannot be read this way, because they do not record which indexes were removed.
 
 use super::{
-    ahead::{RUN_RAW_BYTES_MAX, run_len},
+    readahead::{RUN_RAW_BYTES_MAX, run_len},
     chunk::entries,
     file::corrupt,
     format::{BlockIndex, Damage},
@@ -29,7 +29,7 @@ impl<R: Rt> GroupSegments<R> {
         }
         let first = index.partition_point(|b| b.first_index <= from) - 1;
         let wanted = &index[first..first + run_len(index, first, bytes_max.min(RUN_RAW_BYTES_MAX))];
-        let unpacked = opened.file.read_blocks(self.handles().rt(), wanted).await?;
+        let unpacked = opened.file.read_blocks(self.cache().rt(), wanted).await?;
         let (mut out, mut bytes) = (Vec::new(), 0);
         for (block, raw) in wanted.iter().zip(&unpacked) {
             let damaged = |d: Damage| corrupt(&opened.file.path, block.position, u64::from(block.len), d);

@@ -13,13 +13,13 @@ use bytes::BufMut;
 use millpond_runtime::{GroupId, IoBuf, codec::Reader, limits::BLOCK_BYTES};
 
 /// Bytes before the entries.
-const FRONT_BYTES: usize = 8;
+const PREFIX_BYTES: usize = 8;
 /// Bytes of the tail of a list.
 pub const LIST_TAIL_BYTES: usize = 24;
 /// Maximum preceding blocks in a list: as many as fit in 4 KiB of padding.
 pub const BEFORE_MAX: usize = BLOCK_BYTES / INDEX_ENTRY_BYTES;
 
-const FRONT_MAGIC: [u8; 4] = *b"MPBL";
+const PREFIX_MAGIC: [u8; 4] = *b"MPBL";
 const TAIL_MAGIC: [u8; 4] = *b"MPLT";
 
 /// The tail of a list.
@@ -42,13 +42,13 @@ fn crc(group: GroupId, end: u64, covered: &[u8]) -> u32 {
 }
 
 /// Returns the longest suffix of `before` that consists of whole chunks and has at most `space` blocks. `before` may start inside a chunk.
-fn whole_chunks(before: &[BlockIndex], room: usize) -> &[BlockIndex] {
+fn whole_chunks(before: &[BlockIndex], space: usize) -> &[BlockIndex] {
     let begins_chunk = |at: usize| match at.checked_sub(1) {
         None => before[at].position == HEADER_BYTES,
         // Between two chunks there is a list.
         Some(last) => before[last].end() < before[at].position,
     };
-    let from = (before.len().saturating_sub(room)..before.len()).find(|at| begins_chunk(*at));
+    let from = (before.len().saturating_sub(space)..before.len()).find(|at| begins_chunk(*at));
     &before[from.unwrap_or(before.len())..]
 }
 
@@ -60,31 +60,31 @@ pub fn last_blocks(index: &[BlockIndex]) -> Vec<BlockIndex> {
 
 /// Appends the list of `blocks` to the chunk `out`, which starts at `position`, and pads it to 4 KiB. Also lists preceding blocks from `before` that fit in the padding.
 pub fn end_chunk(group: GroupId, position: u64, blocks: &[BlockIndex], before: &[BlockIndex], out: &mut impl IoBuf) {
-    let front = out.len();
-    let used = listed(front, blocks.len());
+    let list_start = out.len();
+    let used = unpadded_len(list_start, blocks.len());
     let whole = used.next_multiple_of(BLOCK_BYTES);
     let before = whole_chunks(before, (whole - used) / INDEX_ENTRY_BYTES);
     let end = position + whole as u64;
-    let mut list = Vec::with_capacity(whole - front);
-    list.put_slice(&FRONT_MAGIC);
-    list.put_u32_le((whole - front) as u32);
+    let mut list = Vec::with_capacity(whole - list_start);
+    list.put_slice(&PREFIX_MAGIC);
+    list.put_u32_le((whole - list_start) as u32);
     before.iter().chain(blocks).for_each(|block| block.encode(&mut list));
-    list.resize(whole - front - LIST_TAIL_BYTES, 0);
+    list.resize(whole - list_start - LIST_TAIL_BYTES, 0);
     let list_crc = crc(group, end, &list);
     let tail = list.len();
     list.put_slice(&TAIL_MAGIC);
     list.put_u32_le(0);
     list.put_u32_le(list_crc);
     list.put_u32_le((before.len() + blocks.len()) as u32);
-    list.put_u64_le(position + front as u64);
+    list.put_u64_le(position + list_start as u64);
     let tail_crc = crc(group, end, &list[tail + 8..]);
     list[tail + 4..tail + 8].copy_from_slice(&tail_crc.to_le_bytes());
     out.put(&list);
 }
 
 /// Returns the size of a chunk including its list, without padding.
-pub(super) fn listed(blocks_bytes: usize, blocks: usize) -> usize {
-    blocks_bytes + FRONT_BYTES + blocks * INDEX_ENTRY_BYTES + LIST_TAIL_BYTES
+pub(super) fn unpadded_len(blocks_bytes: usize, blocks: usize) -> usize {
+    blocks_bytes + PREFIX_BYTES + blocks * INDEX_ENTRY_BYTES + LIST_TAIL_BYTES
 }
 
 /// Reads the tail of the list of a chunk that ends at byte `end` of the file; `last` ends there.
@@ -100,9 +100,9 @@ pub fn decode_list_tail(group: GroupId, end: u64, last: &[u8]) -> Result<ListTai
     }
     let (list_crc, count) = (r.u32()?, r.u32()?);
     let tail = ListTail { count, list_crc, position: r.u64()? };
-    let used = (FRONT_BYTES + LIST_TAIL_BYTES) as u64 + u64::from(count) * INDEX_ENTRY_BYTES as u64;
-    let room = end.checked_sub(tail.position).is_some_and(|room| used <= room && room < used + BLOCK_BYTES as u64);
-    if count == 0 || tail.position < HEADER_BYTES || !room {
+    let used = (PREFIX_BYTES + LIST_TAIL_BYTES) as u64 + u64::from(count) * INDEX_ENTRY_BYTES as u64;
+    let space = end.checked_sub(tail.position).is_some_and(|space| used <= space && space < used + BLOCK_BYTES as u64);
+    if count == 0 || tail.position < HEADER_BYTES || !space {
         return Err(Damage(format!("a list of {count} blocks at byte {} does not end a chunk at byte {end}", tail.position)));
     }
     Ok(tail)
@@ -118,7 +118,7 @@ pub fn decode_list(group: GroupId, end: u64, tail: &ListTail, list: &[u8]) -> Re
         return Err(Damage(format!("checksum of a list of blocks {found:#010x}, expected {:#010x}", tail.list_crc)));
     }
     let mut r = Reader::new(covered);
-    if r.take(4)? != FRONT_MAGIC || r.u32()? as usize != list.len() {
+    if r.take(4)? != PREFIX_MAGIC || r.u32()? as usize != list.len() {
         return Err(Damage("block list has an invalid header".into()));
     }
     let mut blocks: Vec<BlockIndex> = Vec::with_capacity(covered.len() / INDEX_ENTRY_BYTES);
@@ -139,7 +139,7 @@ pub fn decode_list(group: GroupId, end: u64, tail: &ListTail, list: &[u8]) -> Re
 /// Bytes of the list that begins here; `None` if none does.
 pub(super) fn list_len(bytes: &[u8]) -> Option<usize> {
     let mut r = Reader::new(bytes);
-    (r.take(4).ok()? == FRONT_MAGIC).then(|| r.u32().ok())?.map(|len| len as usize)
+    (r.take(4).ok()? == PREFIX_MAGIC).then(|| r.u32().ok())?.map(|len| len as usize)
 }
 
 #[cfg(test)]

@@ -66,8 +66,8 @@ impl<K: Copy + Eq + Hash, V> Lru<K, V> {
     }
 
     /// Removes and returns all entries whose key matches `predicate`.
-    pub(super) fn remove_where(&mut self, goes: impl Fn(&K) -> bool) -> Vec<V> {
-        let keys: Vec<K> = self.by_age.values().filter(|key| goes(key)).copied().collect();
+    pub(super) fn remove_where(&mut self, predicate: impl Fn(&K) -> bool) -> Vec<V> {
+        let keys: Vec<K> = self.by_age.values().filter(|key| predicate(key)).copied().collect();
         keys.iter().filter_map(|key| self.remove(key)).collect()
     }
 }

@@ -18,26 +18,26 @@
 //! - [`compact`], `key_offset_map`: key compaction
 //! - [`inspect`]: human-readable dumps
 
-mod ahead;
+mod readahead;
 pub mod chunk;
 pub mod compact;
 pub mod file;
 pub mod format;
 pub mod group;
-pub mod handles;
+pub mod cache;
 mod indexed;
 pub mod inspect;
-pub(crate) mod lane;
+pub(crate) mod read_limiter;
 pub mod list;
 mod lru;
-mod newest;
+mod key_offset_map;
 mod read;
 mod terms;
 
 pub use chunk::{Chunk, encode_chunk};
 pub use format::{BlockIndex, SegmentHeader, SegmentName};
 pub use group::GroupSegments;
-pub use handles::Handles;
+pub use cache::SegmentCache;
 pub(crate) use read::{first_at, may_reach};
 
 #[cfg(test)]

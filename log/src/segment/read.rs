@@ -3,12 +3,12 @@
 //! Reads and appends do not block each other: valid blocks are immutable, and each reader holds a snapshot of the index.
 
 use super::{
-    ahead::{RUN_RAW_BYTES_MAX, Run, run_len},
+    readahead::{RUN_RAW_BYTES_MAX, Run, run_len},
     chunk::entries,
     file::corrupt,
     format::{BlockIndex, Damage},
     group::{GroupSegments, Sealed},
-    handles::Opened,
+    cache::Opened,
 };
 use crate::{
     entry::EntryKind,
@@ -18,12 +18,12 @@ use crate::{
 use bytes::Bytes;
 use millpond_batch::{
     DecompressLimits, Header,
-    scan::{self, lacks_newest_timestamp},
+    scan::{self, lacks_max_timestamp},
 };
 use millpond_runtime::{Index, Offset, Rt};
 
 /// Fraction of a block (numerator, denominator) below which a read copies its batches.
-const KEPT_PART: (usize, usize) = (3, 4);
+const COPY_BELOW: (usize, usize) = (3, 4);
 
 /// A segment as a reader sees it.
 struct Source<R: Rt> {
@@ -52,13 +52,13 @@ impl<R: Rt> GroupSegments<R> {
                 state.sealed.get(n).copied()
             };
             if let Some(s) = sealed {
-                return Ok(Some((self.handles().sealed(self.key(s.name), || self.path(s.name)).await?, sealed)));
+                return Ok(Some((self.cache().sealed(self.key(s.name), || self.path(s.name)).await?, sealed)));
             }
             if self.state.borrow().active.as_ref().is_none_or(|a| too_early(a.next_offset, a.last_index)) {
                 return Ok(None);
             }
             // Retry if it was sealed or deleted while being opened.
-            if let Some(opened) = self.growing().await? {
+            if let Some(opened) = self.open_active().await? {
                 return Ok(Some((opened, None)));
             }
         }
@@ -90,7 +90,7 @@ impl<R: Rt> GroupSegments<R> {
 
     /// Reads about `bytes` of blocks, starting with the one that covers `from`.
     async fn read_run(&self, opened: &Opened<R>, from: Offset, bytes: usize) -> Result<Run> {
-        let (handles, index) = (self.handles(), &opened.index);
+        let (handles, index) = (self.cache(), &opened.index);
         let bytes = bytes.min(RUN_RAW_BYTES_MAX);
         let first = index.partition_point(|b| b.next_offset <= from);
         let wanted = &index[first..first + run_len(index, first, bytes)];
@@ -107,9 +107,9 @@ impl<R: Rt> GroupSegments<R> {
         };
         // Cache only the last block: a read that stops inside it will need it again.
         if let Some((block, raw)) = run.last() {
-            handles.keep(opened.key, block, raw);
+            handles.insert_block(opened.key, block, raw);
         }
-        handles.went_on(opened, first, first + run.len(), bytes);
+        handles.record_read(opened, first, first + run.len(), bytes);
         Ok(run)
     }
 
@@ -150,11 +150,11 @@ impl<R: Rt> GroupSegments<R> {
 
     /// The raw entries of one block, which is kept for the next reader.
     async fn block(&self, opened: &Opened<R>, block: &BlockIndex) -> Result<Bytes> {
-        if let Some(raw) = self.handles().cached(opened.key, block.position) {
+        if let Some(raw) = self.cache().cached(opened.key, block.position) {
             return Ok(raw);
         }
-        let raw = opened.block(self.handles().rt(), block).await?;
-        self.handles().keep(opened.key, block, &raw);
+        let raw = opened.block(self.cache().rt(), block).await?;
+        self.cache().insert_block(opened.key, block, &raw);
         Ok(raw)
     }
 }
@@ -173,7 +173,7 @@ impl<R: Rt> Opened<R> {
 fn collect(raw: &Bytes, block: &BlockIndex, limits: ReadLimits, bytes: &mut usize, out: &mut ReadOut) -> bool {
     let (first, before) = (out.batches.len(), *bytes);
     let done = take(raw, block, limits, bytes, out);
-    if (*bytes - before) * KEPT_PART.1 < raw.len() * KEPT_PART.0 {
+    if (*bytes - before) * COPY_BELOW.1 < raw.len() * COPY_BELOW.0 {
         out.batches[first..].iter_mut().for_each(|batch| *batch = Bytes::copy_from_slice(batch));
     }
     done
@@ -208,7 +208,7 @@ pub(crate) fn may_reach(max_timestamp: i64, ms: i64) -> bool {
 
 /// The first record of a batch at or after `from` with a timestamp of at least `ms`.
 pub(crate) fn first_at(batch: &Bytes, ms: i64, from: Offset) -> Option<(Offset, i64)> {
-    let may_match = |h: &Header| (h.max_timestamp >= ms || lacks_newest_timestamp(h)) && h.next_offset() > from.0;
+    let may_match = |h: &Header| (h.max_timestamp >= ms || lacks_max_timestamp(h)) && h.next_offset() > from.0;
     let header = Header::parse(batch).ok().filter(may_match)?;
     match scan::find(batch, DecompressLimits::default(), |offset, timestamp| timestamp >= ms && offset >= from.0) {
         Ok(found) => found.map(|(offset, timestamp)| (Offset(offset), timestamp)),

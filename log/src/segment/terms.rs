@@ -18,7 +18,7 @@ impl<R: Rt> GroupSegments<R> {
             return Ok(Some(first.first_offset));
         }
         // The block's range may start with a compaction gap that held the last records of the earlier term.
-        let raw = opened.block(self.handles().rt(), first).await?;
+        let raw = opened.block(self.cache().rt(), first).await?;
         let batch = entries(&raw).flatten().find(|(kind, _)| *kind == EntryKind::Batch);
         let header = batch.and_then(|(_, batch)| Header::parse(&batch).ok());
         Ok(Some(header.map_or(first.next_offset, |header| Offset(header.base_offset))))

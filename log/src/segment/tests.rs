@@ -41,7 +41,7 @@ fn batch(base: u64, rows: &[Row<'_>]) -> Bytes {
 }
 
 /// Returns `count` single-record entries from offset `base`, with values of `value` bytes.
-fn some(base: u64, count: u64, value: usize) -> Vec<Entry> {
+fn make_entries(base: u64, count: u64, value: usize) -> Vec<Entry> {
     let value: Vec<u8> = (0..value).map(|n| (n * 7 % 251) as u8).collect();
     (0..count)
         .map(|n| Entry {
@@ -63,7 +63,7 @@ fn trash(rt: &SimRt) -> Rc<Trash<SimRt>> {
 }
 
 fn fresh(rt: &SimRt) -> GroupSegments<SimRt> {
-    GroupSegments::new(Rc::new(Handles::new(rt.clone(), trash(rt), 4, 1 << 20)), PathBuf::from("/groups/7"), GROUP)
+    GroupSegments::new(Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20)), PathBuf::from("/groups/7"), GROUP)
 }
 
 fn small() -> GroupConfig {
@@ -81,19 +81,19 @@ fn offsets(out: &crate::log::ReadOut) -> Vec<u64> {
 
 async fn fill(group: &GroupSegments<SimRt>, runs: u64, each: u64, value: usize) -> Mark {
     // Parent directories are durable before any group exists.
-    let rt = group.handles().rt();
+    let rt = group.cache().rt();
     rt.create_dir_all("/groups".as_ref()).await.expect("create");
     rt.sync_dir("/".as_ref()).await.expect("sync");
     let mut mark = None;
     for run in 0..runs {
         let from = run * each;
-        mark = Some(group.append(some(from, each, value), Offset(from + each), &small(), 1, 10_000).await.expect("append"));
+        mark = Some(group.append(make_entries(from, each, value), Offset(from + each), &small(), 1, 10_000).await.expect("append"));
     }
     mark.expect("at least one run")
 }
 
 async fn reopen(rt: &SimRt, mark: Mark, start: u64) -> Result<GroupSegments<SimRt>, LogError> {
-    let handles = Rc::new(Handles::new(rt.clone(), trash(rt), 4, 1 << 20));
+    let handles = Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20));
     GroupSegments::open(handles, PathBuf::from("/groups/7"), GROUP, Some(mark), Index(mark.next_offset.0), Offset(start)).await
 }
 
@@ -141,7 +141,7 @@ fn appends_are_readable_across_segments_and_restarts() {
             }
             assert_eq!(group.find_time(2_200, Offset(0)).await.expect("find"), None);
             assert_eq!(group.find_time(0, Offset(30)).await.expect("find"), Some((Offset(30), 1_030)));
-            let (open, cached) = group.handles().used();
+            let (open, cached) = group.cache().used();
             assert!(open <= 4 && cached <= 1 << 20);
         }
     });
@@ -178,7 +178,7 @@ fn delayed_trim_keeps_the_segment_based_at_its_offset() {
         let mark = group.append(vec![election], Offset(30), &small(), 1, 10_000).await.expect("append");
         group.remove_before(Offset(30)).await.expect("remove");
         let group = reopen(&rt, mark, 30).await.expect("opens");
-        group.growing().await.expect("it is there").expect("and grows");
+        group.open_active().await.expect("it is there").expect("and grows");
         group.remove_before(Offset(31)).await.expect("remove");
         assert_eq!((group.bytes(), group.next_offset()), (0, None));
     });
@@ -191,13 +191,13 @@ fn segments_unknown_to_the_journal_are_removed_and_rewritten() {
         let mark = fill(&group, 3, 100, 100).await;
         // Appended and sealed, but the node crashes before the journal records it.
         for run in 3..9 {
-            group.append(some(run * 100, 100, 300), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
+            group.append(make_entries(run * 100, 100, 300), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
         }
         let group = reopen(&rt, mark, 0).await.expect("opens");
         assert_eq!(group.next_offset(), Some(Offset(300)));
         assert_eq!(group.read(Offset(0), ALL).await.expect("read").next, Offset(300));
         for run in 3..9 {
-            group.append(some(run * 100, 100, 250), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
+            group.append(make_entries(run * 100, 100, 250), Offset((run + 1) * 100), &small(), 1, 10_000).await.expect("append");
         }
         assert_eq!(offsets(&group.read(Offset(0), ALL).await.expect("read")), (0..900).collect::<Vec<_>>());
     });
@@ -210,7 +210,7 @@ fn segments_before_the_start_are_removed_unread() {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
         let group = fresh(&rt);
-        let mark = group.append(some(60, 5, 100), Offset(65), &small(), 1, 10_000).await.expect("append");
+        let mark = group.append(make_entries(60, 5, 100), Offset(65), &small(), 1, 10_000).await.expect("append");
         drop(group);
         let name = SegmentName { base_offset: Offset(54), generation: 0 };
         let begun = PathBuf::from("/groups/7").join(name.to_string());
@@ -234,7 +234,7 @@ fn corruption_is_reported_and_never_served() {
         })
         .expect("the simulation ends well");
     let disk = sim.node(NODE).disk();
-    let mut told = 0;
+    let mut reported = 0;
     for (path, len) in disk.files() {
         let counts = if path.to_string_lossy().contains(&mark.name.to_string()) { mark.position } else { len };
         for n in 0..40 {
@@ -253,18 +253,18 @@ fn corruption_is_reported_and_never_served() {
                 Err(LogError::Corrupt { file, position: at, len, .. }) => {
                     assert_eq!(file, path);
                     assert!(at <= position && position < at + len.max(1), "byte {position} is reported as {at}+{len}");
-                    told += 1;
+                    reported += 1;
                 }
                 Err(other) => panic!("{other}"),
             }
         }
     }
-    assert!(told > 20, "only padding was hit: {told}");
+    assert!(reported > 20, "only padding was hit: {reported}");
 }
 
 #[test]
 fn misdirected_block_is_rejected() {
-    let entries = some(0, 10, 50);
+    let entries = make_entries(0, 10, 50);
     let chunk = |position| encode_chunk(&entries, Offset(10), ChunkOptions { group: GROUP, position, level: 1 }, &[]);
     assert!(format::check_block(GROUP, 4096, &chunk(4096).bytes).is_ok());
     assert!(format::check_block(GROUP, 8192, &chunk(4096).bytes).is_err());
@@ -302,7 +302,7 @@ proptest! {
     fn blocks_round_trip(sizes in proptest::collection::vec(0..20_000_usize, 1..60), level in 0..4, every in 1..40_usize) {
         let mut all = Vec::new();
         for (n, size) in sizes.iter().enumerate() {
-            let mut one = some(n as u64, 1, *size);
+            let mut one = make_entries(n as u64, 1, *size);
             // A term ends now and then, and with it a block.
             one[0].term = Term(1 + (n / every) as u64);
             all.append(&mut one);

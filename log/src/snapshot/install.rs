@@ -4,7 +4,7 @@ use super::{Manifest, Received};
 use crate::{
     error::{LogError, Result},
     group::Group,
-    journal::{checkpoint::encode_group, format::FrameKind, gather::Then, layout::Class},
+    journal::{checkpoint::encode_group, format::FrameKind, batch::AfterSync, layout::Class},
     log::Log,
     lsn::Lsn,
     replica::{HardState, MEMBERS_BYTES_MAX, Members, Replica},
@@ -32,7 +32,7 @@ impl<R: Rt> Ready<R> {
 
     /// Postpones the install and releases the claim, so that flushing can resume.
     #[must_use]
-    pub fn later(self) -> Received<R> {
+    pub fn postpone(self) -> Received<R> {
         self.received
     }
 }
@@ -52,21 +52,21 @@ impl<R: Rt> Log<R> {
         let Received { group, ref segments, ref manifest, .. } = ready.received;
         let mut payload = Vec::with_capacity(256);
         encode_group(&next, &mut payload);
-        let file = self.home.groups.borrow().get(group).and_then(|g| g.tail.needed_file());
-        let lsn = match self.home.note(Class::Relief, FrameKind::Install, group, &payload, Some(Then::Installed(group, file))) {
+        let file = self.log_dir.groups.borrow().get(group).and_then(|g| g.tail.needed_file());
+        let lsn = match self.log_dir.put_control(Class::Reclaim, FrameKind::Install, group, &payload, Some(AfterSync::Installed(group, file))) {
             Ok(lsn) => lsn,
             Err(error) => return Err(Box::new((error, ready.received))),
         };
         let start = next.start_offset;
-        self.home.groups.borrow_mut().install(group, next, file);
-        self.home.groups.borrow_mut().retain_by(group, 0);
-        self.home.groups.borrow_mut().compact_by(group, 0);
-        self.home.store.replaced(group, segments.clone(), lsn);
+        self.log_dir.groups.borrow_mut().install(group, next, file);
+        self.log_dir.groups.borrow_mut().retain_by(group, 0);
+        self.log_dir.groups.borrow_mut().compact_by(group, 0);
+        self.log_dir.store.replaced(group, segments.clone(), lsn);
         if start > manifest.start_offset {
-            self.home.store.trimmed(group, start, lsn);
+            self.log_dir.store.trimmed(group, start, lsn);
         }
-        self.home.journal.state.borrow_mut().stats.installs += 1;
-        self.home.room_changed();
+        self.log_dir.journal.state.borrow_mut().stats.installs += 1;
+        self.log_dir.capacity_changed();
         Ok(lsn)
     }
 
@@ -74,7 +74,7 @@ impl<R: Rt> Log<R> {
     fn after_install(&self, ready: &Ready<R>, members: Bytes) -> Result<Group> {
         let Received { group, manifest: m, installs, .. } = &ready.received;
         let group = *group;
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let refuse = |what: String| LogError::Replica { group, what: format!("a snapshot of entry {}: {what}", m.index) };
         let before = g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated".into()))?;
@@ -87,21 +87,21 @@ impl<R: Rt> Log<R> {
             )));
         }
         let start_offset = m.start_offset.max(g.start_offset);
-        let mut settled = m.settled();
+        let mut flushed = m.flushed();
         if start_offset > m.start_offset && start_offset >= m.next_offset {
-            settled.segment = None;
+            flushed.segment = None;
         }
         let (term, vote) = if before.hard.term < m.term { (m.term, 0) } else { (before.hard.term, before.hard.vote) };
         let hard = HardState { term, vote, commit: m.index };
         let mut producers = m.producers.clone();
         producers.trim(start_offset);
-        let replica = Replica::of_snapshot(hard, Members { index: m.members.index, bytes: members }, m.terms.clone(), *installs);
+        let replica = Replica::from_snapshot(hard, Members { index: m.members.index, bytes: members }, m.terms.clone(), *installs);
         Ok(Group {
             start_offset,
             last_index: m.index,
             end_offset: m.next_offset,
             max_timestamp: m.max_timestamp,
-            settled,
+            flushed,
             producers,
             replica: Some(Box::new(replica)),
             ..Group::new(group, g.config.clone())

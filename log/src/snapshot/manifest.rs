@@ -8,7 +8,7 @@
 //! Members, terms and producers as in a checkpoint of the journal. Little-endian.
 
 use crate::{
-    journal::format::{FormatError, SegmentMark, Settled},
+    journal::format::{FormatError, SegmentMark, Flushed},
     producers::Producers,
     replica::{Members, Terms},
     segment::{SegmentName, format::HEADER_BYTES},
@@ -60,13 +60,13 @@ impl Manifest {
     }
 
     /// Returns the snapshot's flush position.
-    pub(crate) fn settled(&self) -> Settled {
+    pub(crate) fn flushed(&self) -> Flushed {
         let segment = self.files.last().map(|last| SegmentMark {
             base_offset: last.name.base_offset,
             generation: last.name.generation,
             position: last.bytes,
         });
-        Settled { index: self.index, term: self.term, next_offset: self.next_offset, segment }
+        Flushed { index: self.index, term: self.term, next_offset: self.next_offset, segment }
     }
 
     /// The bytes that [`Manifest::decode`] reads.
@@ -92,11 +92,11 @@ impl Manifest {
 
     /// Decodes and validates a manifest.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let shape = |what: String| Err(FormatError::Shape { what: format!("invalid snapshot manifest: {what}") });
+        let invalid = |what: String| Err(FormatError::Invalid { what: format!("invalid snapshot manifest: {what}") });
         let mut r = Reader::new(bytes);
         let version = r.u8()?;
         if version != VERSION {
-            return shape(format!("version {version}, this build reads {VERSION}"));
+            return invalid(format!("version {version}, this build reads {VERSION}"));
         }
         let (index, term, start_offset, next_offset) = (Index(r.u64()?), Term(r.u64()?), Offset(r.u64()?), Offset(r.u64()?));
         let max = r.i64()?;
@@ -113,21 +113,21 @@ impl Manifest {
         };
         let files = r.u32()? as usize;
         if files > FILES_MAX {
-            return shape(format!("{files} segments, at most {FILES_MAX} are sent"));
+            return invalid(format!("{files} segments, at most {FILES_MAX} are sent"));
         }
         for _ in 0..files {
             let name = SegmentName { base_offset: Offset(r.u64()?), generation: r.u32()? };
             this.files.push(SnapshotFile { name, bytes: r.u64()? });
         }
-        match this.wrong() {
+        match this.validation_error() {
             None if r.left() == 0 => Ok(this),
-            None => shape(format!("{} trailing bytes", r.left())),
-            Some(what) => shape(what.into()),
+            None => invalid(format!("{} trailing bytes", r.left())),
+            Some(what) => invalid(what.into()),
         }
     }
 
     /// Returns the reason the manifest is invalid, if it is.
-    fn wrong(&self) -> Option<&'static str> {
+    fn validation_error(&self) -> Option<&'static str> {
         let bound = i64::MAX as u64;
         if self.index.0 == 0 || self.index.0 > bound || self.next_offset.0 > bound || self.start_offset > self.next_offset {
             return Some("it is empty, too long, or starts after its end");

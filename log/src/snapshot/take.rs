@@ -8,7 +8,7 @@ use crate::{
     error::{LogError, Result},
     log::{Log, SEGMENT_TRIES},
     segment::{SegmentName, file::SegmentFile},
-    settle::settle_all,
+    flush::flush_all,
 };
 use bytes::Bytes;
 use millpond_runtime::{GroupId, Offset, Rt};
@@ -43,15 +43,15 @@ impl<R: Rt> Snapshot<R> {
 impl<R: Rt> Log<R> {
     /// Flushes and snapshots a replica's committed entries. Returns `None` if nothing is committed or a trim has passed the snapshot; the caller may retry.
     pub async fn take_snapshot(&self, group: GroupId) -> Result<Option<Snapshot<R>>> {
-        let home = &self.home;
+        let log_dir = &self.log_dir;
         // Block other flushes, so that the active segment ends with the snapshot's last entry.
-        let claim = home.store.claim_soon(group).await;
+        let claim = log_dir.store.wait_for_claim(group).await;
         let Some(mut manifest) = self.as_committed(group)? else { return Ok(None) };
-        let put = home.journal.state.borrow().last_lsn;
-        home.synced(put).await?;
-        settle_all(home, &claim, group, manifest.index).await?;
+        let put = log_dir.journal.state.borrow().last_lsn;
+        log_dir.synced(put).await?;
+        flush_all(log_dir, &claim, group, manifest.index).await?;
         for _ in 0..SEGMENT_TRIES {
-            let Some(start) = self.settled_at(group, &manifest)? else { return Ok(None) };
+            let Some(start) = self.start_if_flushed(group, &manifest)? else { return Ok(None) };
             let Some(names) = self.segments_from(group, start)? else { return Ok(None) };
             if names.len() > FILES_MAX {
                 return Err(LogError::Full {
@@ -77,7 +77,7 @@ impl<R: Rt> Log<R> {
 
     /// The log as of its last committed entry, without segments.
     fn as_committed(&self, group: GroupId) -> Result<Option<Manifest>> {
-        let groups = self.home.groups.borrow();
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
         let refuse = |what: &str| LogError::Replica { group, what: format!("cannot take a snapshot: {what}") };
         let replica = g.replica.as_ref().ok_or_else(|| refuse("the group is unreplicated"))?;
@@ -89,9 +89,9 @@ impl<R: Rt> Log<R> {
         let (mut producers, mut end, mut max_timestamp) = (g.producers.clone(), g.end_offset, g.max_timestamp);
         if index < g.last_index {
             // Roll back the effects of uncommitted entries.
-            let gone = replica.truncation(index).ok_or_else(|| refuse("uncommitted entries have no undo records"))?;
-            (end, max_timestamp) = (gone.end_offset, gone.max_timestamp);
-            for (id, before) in gone.producers {
+            let truncation = replica.truncation(index).ok_or_else(|| refuse("uncommitted entries have no undo records"))?;
+            (end, max_timestamp) = (truncation.end_offset, truncation.max_timestamp);
+            for (id, before) in truncation.producers {
                 producers.restore(id, before);
             }
             producers.truncate(end);
@@ -115,28 +115,28 @@ impl<R: Rt> Log<R> {
     }
 
     /// Returns the log start offset, if the log is flushed exactly to the manifest's index and not trimmed past it.
-    fn settled_at(&self, group: GroupId, manifest: &Manifest) -> Result<Option<Offset>> {
-        let groups = self.home.groups.borrow();
+    fn start_if_flushed(&self, group: GroupId, manifest: &Manifest) -> Result<Option<Offset>> {
+        let groups = self.log_dir.groups.borrow();
         let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
-        let is_there = g.settled.index == manifest.index && g.start_offset <= manifest.next_offset;
-        let whole = g.settled.segment.is_some() || g.start_offset == manifest.next_offset;
+        let is_there = g.flushed.index == manifest.index && g.start_offset <= manifest.next_offset;
+        let whole = g.flushed.segment.is_some() || g.start_offset == manifest.next_offset;
         Ok((is_there && whole).then_some(g.start_offset))
     }
 
     /// Lists the sealed segments from `start` on and the active one; empty if everything was trimmed.
     fn segments_from(&self, group: GroupId, start: Offset) -> Result<Option<Vec<SnapshotFile>>> {
-        let grows = self.home.groups.borrow().get(group).map(|g| g.settled.segment);
-        let Some(grows) = grows else { return Ok(None) };
-        let Some(grows) = grows else { return Ok(Some(Vec::new())) };
-        let Some(segments) = self.home.store.get(group)? else { return Ok(None) };
+        let active = self.log_dir.groups.borrow().get(group).map(|g| g.flushed.segment);
+        let Some(active) = active else { return Ok(None) };
+        let Some(active) = active else { return Ok(Some(Vec::new())) };
+        let Some(segments) = self.log_dir.store.get(group)? else { return Ok(None) };
         let sealed = segments.sealed();
         let held = sealed.iter().filter(|s| s.next_offset > start).map(|s| SnapshotFile { name: s.name, bytes: s.bytes });
-        let name = SegmentName { base_offset: grows.base_offset, generation: grows.generation };
-        Ok(Some(held.chain([SnapshotFile { name, bytes: grows.position }]).collect()))
+        let name = SegmentName { base_offset: active.base_offset, generation: active.generation };
+        Ok(Some(held.chain([SnapshotFile { name, bytes: active.position }]).collect()))
     }
 
     async fn open_all(&self, group: GroupId, files: &[SnapshotFile]) -> Result<Vec<Rc<SegmentFile<R>>>> {
-        let segments = self.home.store.get(group)?.ok_or(LogError::UnknownGroup { group })?;
+        let segments = self.log_dir.store.get(group)?.ok_or(LogError::UnknownGroup { group })?;
         let mut open = Vec::with_capacity(files.len());
         for file in files {
             open.push(segments.open_held(file.name).await?);

@@ -28,12 +28,12 @@ const COST: usize = 100 + ENTRY_OVERHEAD_BYTES;
 fn released_entries_stay_readable_until_they_are_evicted() {
     let mut tail = six();
     assert_eq!(tail.needed_file(), Some(1));
-    assert_eq!(tail.release(Index(3)), Moved { unsettled: 3 * COST, cached_in: 3 * COST, cached_out: 0 });
-    assert_eq!((tail.needed_file(), tail.unsettled()), (Some(2), 3));
+    assert_eq!(tail.release(Index(3)), MemoryDelta { unflushed: 3 * COST, cached_in: 3 * COST, cached_out: 0 });
+    assert_eq!((tail.needed_file(), tail.unflushed()), (Some(2), 3));
     assert_eq!(tail.first_offset(), Some(Offset(0)));
-    assert_eq!(tail.evict(Index(2)), Moved { cached_out: 2 * COST, ..Moved::default() });
+    assert_eq!(tail.evict(Index(2)), MemoryDelta { cached_out: 2 * COST, ..MemoryDelta::default() });
     assert_eq!(tail.first_offset(), Some(Offset(4)));
-    assert_eq!(tail.evict(Index(6)), Moved { cached_out: COST, ..Moved::default() }, "only flushed entries are evicted");
+    assert_eq!(tail.evict(Index(6)), MemoryDelta { cached_out: COST, ..MemoryDelta::default() }, "only flushed entries are evicted");
     tail.check();
 }
 
@@ -41,7 +41,7 @@ fn released_entries_stay_readable_until_they_are_evicted() {
 fn trim_removes_whole_entries_flushed_or_not() {
     let mut tail = six();
     let _ = tail.release(Index(1));
-    assert_eq!(tail.trim(Offset(5), Index(6)), Moved { unsettled: COST, cached_in: 0, cached_out: COST });
+    assert_eq!(tail.trim(Offset(5), Index(6)), MemoryDelta { unflushed: COST, cached_in: 0, cached_out: COST });
     assert_eq!(tail.first_offset(), Some(Offset(4)));
     tail.check();
 }
@@ -71,7 +71,7 @@ fn find_time_returns_the_first_candidate_batch() {
 #[test]
 fn range_is_bounded_and_returns_at_least_one_entry() {
     let tail = six();
-    let indexes = |after, upto, bytes| tail.gather(Index(after), Index(upto), bytes).map(|e| e.entry.index.0).collect::<Vec<_>>();
+    let indexes = |after, upto, bytes| tail.range(Index(after), Index(upto), bytes).map(|e| e.entry.index.0).collect::<Vec<_>>();
     assert_eq!(indexes(0, 6, 1), [1]);
     assert_eq!(indexes(2, 4, 10_000), [3, 4]);
     assert_eq!(indexes(1, 6, 300), [2, 3, 4]);

@@ -25,23 +25,23 @@ fn guarded_file_waits_without_blocking_others() {
         let (one, other) = (Path::new("/files/one"), Path::new("/files/other"));
         make(&rt, one, 8192).await;
         make(&rt, other, 8192).await;
-        let (reads, reads_too) = (trash.user(one), trash.user(one));
+        let (reads, reads_too) = (trash.guard(one), trash.guard(one));
         assert!(Rc::ptr_eq(&reads, &reads_too));
         let next = || trash.next().map(|taken| taken.path);
         trash.take_all(Path::new("/files"), ["one", "other"].map(String::from)).await.expect("take");
         assert_eq!(rt.list(Path::new("/files")).await.expect("list"), Vec::<String>::new());
         // A guard on a new file of the same name does not protect the old one.
         make(&rt, one, 4096).await;
-        let later = trash.user(one);
+        let later = trash.guard(one);
         assert!(!Rc::ptr_eq(&reads, &later));
         assert_eq!((next(), next(), trash.len()), (Some("/trash/1".into()), None, 1));
         drop(reads);
         assert_eq!(next(), None, "another guard is still held");
         drop(reads_too);
         assert_eq!((next(), trash.len()), (Some("/trash/0".into()), 0));
-        assert!(Rc::ptr_eq(&later, &trash.user(one)), "and the new one is known");
+        assert!(Rc::ptr_eq(&later, &trash.guard(one)), "and the new one is known");
         drop(later);
-        assert!(trash.users.by_path.borrow().is_empty(), "dropped guards are unregistered");
+        assert!(trash.guards.by_path.borrow().is_empty(), "dropped guards are unregistered");
     });
 }
 
@@ -56,7 +56,7 @@ fn startup_queues_existing_files_and_does_not_reuse_their_names() {
         assert_eq!(trash.len(), 2, "unknown files are ignored");
         let taken = trash.take(Path::new("/files/one")).await.expect("take");
         assert_eq!(trash.len(), 2, "not queued before the rename is durable");
-        trash.forget(taken);
+        trash.enqueue(taken);
         assert_eq!(trash.len(), 3);
         assert_eq!(rt.list(Path::new("/trash")).await.expect("list"), ["0", "7", "8", "notes"]);
         assert!(trash.take(Path::new("/files/missing")).await.is_err());

@@ -1,6 +1,6 @@
 //! Support for the crash tests: a model of the acknowledged state, a workload, the runner for one seed and the checks after each crash.
 
-pub(crate) mod life;
+pub(crate) mod workload;
 pub(crate) mod model;
 pub(crate) mod run;
 pub(crate) mod verify;

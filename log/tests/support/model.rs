@@ -29,7 +29,7 @@ pub(crate) struct ProducerModel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drop {
     No,
-    Asked,
+    Requested,
     Acked,
 }
 
@@ -43,14 +43,14 @@ pub(crate) struct GroupModel {
     pub(crate) batches: Vec<Sent>,
     /// Offset after the last batch whose sync was confirmed.
     pub(crate) acked_end: u64,
-    pub(crate) trim_asked: u64,
+    pub(crate) trim_requested: u64,
     pub(crate) trim_acked: u64,
     pub(crate) producers: Vec<ProducerModel>,
 }
 
 impl GroupModel {
     pub(crate) fn new(config: GroupConfig, producers: Vec<ProducerModel>) -> Self {
-        Self { config, create_acked: false, drop: Drop::No, batches: Vec::new(), acked_end: 0, trim_asked: 0, trim_acked: 0, producers }
+        Self { config, create_acked: false, drop: Drop::No, batches: Vec::new(), acked_end: 0, trim_requested: 0, trim_acked: 0, producers }
     }
 
     pub(crate) fn end(&self) -> u64 {
@@ -92,7 +92,7 @@ pub(crate) struct Model {
     /// Event counts for the coverage table.
     pub(crate) seen: BTreeMap<&'static str, u64>,
     /// The first invariant violation; later ones may be its consequences.
-    pub(crate) broken: Option<String>,
+    pub(crate) violation: Option<String>,
     /// A deliberately corrupted file; errors that name it are expected.
     pub(crate) damaged: Option<std::path::PathBuf>,
 }
@@ -102,8 +102,8 @@ impl Model {
         *self.seen.entry(what).or_default() += 1;
     }
 
-    pub(crate) fn broke(&mut self, what: String) {
-        self.broken.get_or_insert(what);
+    pub(crate) fn record_violation(&mut self, what: String) {
+        self.violation.get_or_insert(what);
     }
 
     /// Whether the error is an expected result of injected corruption.

@@ -1,13 +1,13 @@
 //! Runs one seed: repeated workloads, crashes and restarts, with checks after each.
 
 use super::{
-    life::{self, LifePlan},
+    workload::{self, WorkloadPlan},
     model::Model,
     verify,
 };
 use millpond_log::{
     Log, LogConfig, LogError, Recovered,
-    journal::format::{FileHeader, FlushHeader},
+    journal::format::{FileHeader, CommitHeader},
 };
 use millpond_runtime::{
     CoreId, NodeId,
@@ -26,10 +26,10 @@ pub(crate) struct Outcome {
 
 /// Disk fault injected in this run, in addition to crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+enum FaultMode {
     None,
     FailedIo,
-    Rot,
+    Corruption,
     FullDisk,
 }
 
@@ -40,8 +40,8 @@ struct Runner {
     sim: Sim,
     model: Rc<RefCell<Model>>,
     config: LogConfig,
-    plan: LifePlan,
-    trouble: Trouble,
+    plan: WorkloadPlan,
+    fault_mode: FaultMode,
     log: Rc<RefCell<Option<Log<SimRt>>>>,
 }
 
@@ -52,11 +52,11 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
         // Disk stalls reorder operations, which exposes missing waits for a sync.
         sim.set_faults(FaultPlan { disk_stall: 0.03, ..FaultPlan::survivable() });
     }
-    let trouble = match sim.below(8) {
-        0 => Trouble::FailedIo,
-        1 => Trouble::Rot,
-        2 => Trouble::FullDisk,
-        _ => Trouble::None,
+    let fault_mode = match sim.below(8) {
+        0 => FaultMode::FailedIo,
+        1 => FaultMode::Corruption,
+        2 => FaultMode::FullDisk,
+        _ => FaultMode::None,
     };
     let block = 4096;
     let file = block * (24 + 8 * sim.below(4));
@@ -65,32 +65,32 @@ pub(crate) fn run(seed: u64) -> Result<Outcome, String> {
     let config = LogConfig {
         cluster_id: 7,
         node_id: 1,
-        home: 3,
+        log_dir: 3,
         journal_file_bytes: file,
         journal_files_max: 3 + sim.below(4) as usize,
-        flush_bytes_max: (block * if many { 1 } else { 2 + sim.below(4) }) as usize,
+        commit_bytes_max: (block * if many { 1 } else { 2 + sim.below(4) }) as usize,
         unsynced_bytes_max: 64 << 10,
         tail_bytes_max: (128 << 10) << sim.below(2),
-        settle_bytes: (4 << 10) << sim.below(3),
-        settle_run_bytes_max: (8 << 10) << sim.below(3),
+        flush_threshold_bytes: (4 << 10) << sim.below(3),
+        flush_run_bytes_max: (8 << 10) << sim.below(3),
         compression_level: sim.below(2) as i32,
         trash_step_bytes: 8 << 10,
-        disk_reserve_bytes: if trouble == Trouble::FullDisk { 64 << 10 } else { 0 },
+        disk_reserve_bytes: if fault_mode == FaultMode::FullDisk { 64 << 10 } else { 0 },
         // Without sync markers, only its own sectors show that the last commit was fully written.
         mark_after: [Duration::from_micros(500), Duration::from_secs(3600)][sim.below(2) as usize],
         maintain_every: Duration::from_millis(5),
         open_segments_max: 4,
     };
-    let plan = LifePlan {
+    let plan = WorkloadPlan {
         think_us: 50 << sim.below(6),
         burst_max: 1 + sim.below(4),
         groups_max: if many { 48 } else { 2 + sim.below(5) as usize },
     };
     if std::env::var("SEED").is_ok() {
-        println!("{trouble:?} {plan:?} {config:?}");
+        println!("{fault_mode:?} {plan:?} {config:?}");
     }
-    let mut runner = Runner { sim, model: Rc::default(), config, plan, trouble, log: Rc::default() };
-    runner.lives()?;
+    let mut runner = Runner { sim, model: Rc::default(), config, plan, fault_mode, log: Rc::default() };
+    runner.run_incarnations()?;
     let mut seen = runner.model.borrow().seen.clone();
     for (what, n) in runner.sim.coverage() {
         *seen.entry(what).or_default() += n;
@@ -111,25 +111,25 @@ impl Runner {
     }
 
     fn broken(&self) -> Result<(), String> {
-        self.model.borrow().broken.clone().map_or(Ok(()), Err)
+        self.model.borrow().violation.clone().map_or(Ok(()), Err)
     }
 
-    fn lives(&mut self) -> Result<(), String> {
+    fn run_incarnations(&mut self) -> Result<(), String> {
         let lives = 3 + self.below(6);
-        for life in 0..lives {
-            let Some(log) = self.start(life > 0)? else { continue };
+        for incarnation in 0..lives {
+            let Some(log) = self.start(incarnation > 0)? else { continue };
             if self.below(5) == 0 {
                 // Recovered data has been read, so it must survive an immediate crash.
                 self.saw("died_after_start");
                 self.sim.crash(NODE);
                 continue;
             }
-            self.live(log)?;
+            self.run_workload(log)?;
         }
         // The end: everything must still be readable, and a clean stop must lose nothing.
         self.sim.node(NODE).disk().set_quota(None);
         let Some(log) = self.start(true)? else { return Ok(()) };
-        self.counted(&log);
+        self.record_stats(&log);
         self.close(log)?;
         self.broken()
     }
@@ -138,19 +138,19 @@ impl Runner {
     fn close(&self, log: Log<SimRt>) -> Result<(), String> {
         match self.sim.block_on(NODE, |_| async move { log.close().await }) {
             Ok(()) => self.saw("closed"),
-            Err(_) if self.trouble == Trouble::FailedIo && self.sim.halted(NODE).is_some() => self.saw("halted_after_failed_io"),
+            Err(_) if self.fault_mode == FaultMode::FailedIo && self.sim.halted(NODE).is_some() => self.saw("halted_after_failed_io"),
             Err(stopped) => return Err(format!("closing: {stopped}; halted: {:?}", self.sim.halted(NODE))),
         }
         Ok(())
     }
 
     /// Starts the node, with occasional crashes during recovery, and verifies its state. Returns `None` if corruption was injected, checked and undone.
-    fn start(&mut self, rotten: bool) -> Result<Option<Log<SimRt>>, String> {
+    fn start(&mut self, may_corrupt: bool) -> Result<Option<Log<SimRt>>, String> {
         for _ in 0..STARTS_MAX {
             if !self.sim.node(NODE).is_up() {
                 self.sim.restart(NODE);
             }
-            let damage = if rotten && self.trouble == Trouble::Rot && self.below(2) == 0 { self.damage()? } else { None };
+            let damage = if may_corrupt && self.fault_mode == FaultMode::Corruption && self.below(2) == 0 { self.damage()? } else { None };
             if damage.is_none() && self.below(4) == 0 {
                 self.sim.crash_at_poll(NODE, self.below(60));
             }
@@ -173,17 +173,17 @@ impl Runner {
                     self.saw("crash_in_recovery");
                     continue;
                 }
-                Err(_) if self.trouble == Trouble::FailedIo && self.sim.halted(NODE).is_some() => {
+                Err(_) if self.fault_mode == FaultMode::FailedIo && self.sim.halted(NODE).is_some() => {
                     self.saw("halted_after_failed_io");
                     self.sim.restart(NODE);
                     self.sim.crash(NODE);
                 }
                 Err(stopped) => return Err(format!("starting: {stopped}; halted: {:?}", self.sim.halted(NODE))),
-                Ok(Err(LogError::DiskFull { .. })) if self.trouble == Trouble::FullDisk => {
+                Ok(Err(LogError::DiskFull { .. })) if self.fault_mode == FaultMode::FullDisk => {
                     self.sim.node(NODE).disk().set_quota(None);
                     continue;
                 }
-                Ok(Err(LogError::Io(_))) if self.trouble == Trouble::FailedIo => {
+                Ok(Err(LogError::Io(_))) if self.fault_mode == FaultMode::FailedIo => {
                     self.saw("start_refused_after_failed_io");
                     self.sim.crash(NODE);
                 }
@@ -205,7 +205,7 @@ impl Runner {
         if recovered.torn.is_some() {
             self.saw("torn_tail_cut");
         }
-        if recovered.gave_up_file {
+        if recovered.discarded_file {
             self.saw("file_discarded");
         }
         if recovered.files > 1 {
@@ -217,40 +217,40 @@ impl Runner {
     }
 
     /// Runs the workload from a successful start until the node stops.
-    fn live(&mut self, log: Log<SimRt>) -> Result<(), String> {
+    fn run_workload(&mut self, log: Log<SimRt>) -> Result<(), String> {
         let node = self.sim.node(NODE);
         let (model, plan) = (self.model.clone(), self.plan);
         let l = log.clone();
-        node.start(CoreId(0), |rt| async move { life::start(&rt, &l, &model, plan) });
+        node.start(CoreId(0), |rt| async move { workload::start(&rt, &l, &model, plan) });
         let polls = node.polls();
         let dies_at = polls + self.below([100, 1000, 5000, 20_000][self.below(4) as usize]);
         let clean = self.below(5) == 0;
         if !clean {
             self.sim.crash_at_poll(NODE, dies_at);
         }
-        match self.trouble {
-            Trouble::FailedIo => self.ask_for_failure(),
-            Trouble::FullDisk => {
+        match self.fault_mode {
+            FaultMode::FailedIo => self.inject_io_failure(),
+            FaultMode::FullDisk => {
                 let used: u64 = node.disk().files().iter().map(|(_, len)| len).sum();
                 node.disk().set_quota(Some(used + (128 << 10) + self.below(512 << 10)));
             }
-            Trouble::None | Trouble::Rot => {}
+            FaultMode::None | FaultMode::Corruption => {}
         }
-        let broken = || self.model.borrow().broken.is_some();
+        let broken = || self.model.borrow().violation.is_some();
         let ran = self.sim.run_until(|| !node.is_up() || broken(), Duration::from_millis(100 + self.below(400)));
         match ran {
             Ok(()) | Err(Stopped::OutOfTime { .. }) => {}
             Err(other) => return Err(other.to_string()),
         }
-        self.counted(&log);
+        self.record_stats(&log);
         self.broken()?;
-        if self.trouble == Trouble::FullDisk && node.is_up() {
+        if self.fault_mode == FaultMode::FullDisk && node.is_up() {
             self.lift_quota(&log)?;
         }
         self.end(log, clean)
     }
 
-    fn ask_for_failure(&self) {
+    fn inject_io_failure(&self) {
         let fault = [DiskFault::SyncError, DiskFault::WriteError][self.below(2) as usize];
         let place = ["journal/", ".seg", "groups"][self.below(3) as usize];
         self.sim.node(NODE).disk().inject(place, fault);
@@ -266,7 +266,7 @@ impl Runner {
         node.disk().set_quota(None);
         let log = log.clone();
         let before = log.stats().entries_synced;
-        let broken = || self.model.borrow().broken.is_some();
+        let broken = || self.model.borrow().violation.is_some();
         let has_groups = !log.groups().is_empty();
         let resumed = || !has_groups || log.stats().entries_synced > before;
         match self.sim.run_until(|| !node.is_up() || broken() || resumed(), Duration::from_secs(60)) {
@@ -278,7 +278,7 @@ impl Runner {
     fn end(&self, log: Log<SimRt>, clean: bool) -> Result<(), String> {
         let node = self.sim.node(NODE);
         if let Some(why) = self.sim.halted(NODE) {
-            if self.trouble != Trouble::FailedIo {
+            if self.fault_mode != FaultMode::FailedIo {
                 return Err(format!("the node halted: {why}"));
             }
             self.saw("halted_after_failed_io");
@@ -305,17 +305,17 @@ impl Runner {
         self.broken()
     }
 
-    fn counted(&self, log: &Log<SimRt>) {
+    fn record_stats(&self, log: &Log<SimRt>) {
         let stats = log.stats();
         let mut m = self.model.borrow_mut();
         for (what, n) in [
             ("files_made", stats.files_made),
             ("files_extra", stats.files_extra),
             ("files_recycled", stats.files_recycled),
-            ("flushes", stats.settles),
+            ("flushes", stats.flushes),
             ("compactions", stats.compactions),
             ("seals_for_compaction", stats.seals_for_compaction),
-            ("compactions_interrupted", stats.compactions_overtaken),
+            ("compactions_interrupted", stats.compactions_interrupted),
             ("marks", stats.marks),
             ("syncs", stats.syncs),
             ("reads_tail", stats.reads_tail),
@@ -334,7 +334,7 @@ impl Runner {
             return Ok(None);
         }
         let (path, len) = files[self.below(files.len() as u64) as usize].clone();
-        let last = last_flush(&disk, &files);
+        let last = last_commit(&disk, &files);
         let (path, position) = match (self.below(4), &last) {
             // Target headers, which a uniform choice would rarely hit.
             (0, _) => (path, self.below(len / 4096) * 4096 + self.below(64)),
@@ -393,16 +393,16 @@ impl Runner {
 }
 
 /// Returns the file and byte range of the newest durable commit with a readable header.
-fn last_flush(disk: &SimDisk, files: &[(PathBuf, u64)]) -> Option<(PathBuf, Range<u64>)> {
+fn last_commit(disk: &SimDisk, files: &[(PathBuf, u64)]) -> Option<(PathBuf, Range<u64>)> {
     let mut newest: Option<(u64, PathBuf, Range<u64>)> = None;
     for (path, len) in files.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "jnl")) {
         let bytes = disk.read_stable(path, 0, *len as usize).ok()?;
         let Ok(file) = FileHeader::decode(&bytes) else { continue };
         for position in (4096..bytes.len()).step_by(4096) {
-            let Ok((header, _)) = FlushHeader::decode(&bytes[position..]) else { continue };
-            let newer = newest.as_ref().is_none_or(|(seq, ..)| *seq < header.flush_seq);
+            let Ok((header, _)) = CommitHeader::decode(&bytes[position..]) else { continue };
+            let newer = newest.as_ref().is_none_or(|(seq, ..)| *seq < header.commit_seq);
             if newer && header.belongs(&file, position as u64) {
-                newest = Some((header.flush_seq, path.clone(), header.position..header.position + header.disk_len()));
+                newest = Some((header.commit_seq, path.clone(), header.position..header.position + header.disk_len()));
             }
         }
     }

@@ -58,7 +58,7 @@ pub(crate) async fn after_start<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>)
         let g = m.groups.get_mut(&id).expect("checked above");
         g.survived(end);
         g.trim_acked = start;
-        g.trim_asked = start;
+        g.trim_requested = start;
     }
     for id in there {
         contents(log, model, id).await?;
@@ -70,7 +70,7 @@ fn check_start(id: GroupId, g: &GroupModel, start: u64, end: u64) -> Result<(), 
     if start < g.trim_acked {
         return Err(format!("group {id} starts at {start}, but the trim to {} was synced", g.trim_acked));
     }
-    let highest = if g.has_retention() { end } else { g.trim_asked };
+    let highest = if g.has_retention() { end } else { g.trim_requested };
     if start > highest {
         return Err(format!("group {id} starts at {start}, trimmed to {highest} at most"));
     }
@@ -108,7 +108,7 @@ pub(crate) async fn contents<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id
         }
     }
     let start = log.state(id).map_or(u64::MAX, |s| s.start_offset.0);
-    whole(model, id, start.max(state.start_offset.0), until.0, &read)
+    check_complete(model, id, start.max(state.start_offset.0), until.0, &read)
 }
 
 /// Checks that the batches of one read are consecutive and match the model byte for byte.
@@ -140,7 +140,7 @@ fn check_piece<R: Rt>(log: &Log<R>, model: &Rc<RefCell<Model>>, id: GroupId, fro
 }
 
 /// Checks that all of `start..end` was read once and in order; for a compacted group, the last record of every key.
-fn whole(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[Bytes]) -> Result<(), String> {
+fn check_complete(model: &Rc<RefCell<Model>>, id: GroupId, start: u64, end: u64, read: &[Bytes]) -> Result<(), String> {
     let m = model.borrow();
     let Some(g) = m.groups.get(&id) else { return Ok(()) };
     let in_range = |r: &Record| r.offset >= start && r.offset < end;

@@ -7,11 +7,11 @@
 use super::Driver;
 use crate::members::{Membership, RaftId};
 use millpond_log::LogError;
-use millpond_runtime::{GroupId, Rt, Share};
+use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use raft::eraftpb::Message;
 
 /// Maximum number of addressed replica ids remembered per group.
-const CALLED_MAX: usize = 16;
+const ADDRESSED_MAX: usize = 16;
 
 impl<R: Rt> Driver<R> {
     /// Takes a replica offline so that a new one can replace it.
@@ -23,55 +23,55 @@ impl<R: Rt> Driver<R> {
 
     /// Returns the id of the replica stored in the log, whether or not it is running.
     #[must_use]
-    pub fn kept(&self, group: GroupId) -> Option<RaftId> {
+    pub fn stored_replica_id(&self, group: GroupId) -> Option<RaftId> {
         let found = self.0.log.replica(group)?;
         Membership::decode(&found.members.bytes).ok().map(|members| members.me)
     }
 
     /// Returns whether a peer has sent a message to replica `id` while the stored replica is broken. If so, the group added `id` without the broken replica, which may now be deleted.
     #[must_use]
-    pub fn is_called(&self, group: GroupId, id: RaftId) -> bool {
-        self.0.called.borrow().get(&group).is_some_and(|called| called.contains(&id))
+    pub fn is_addressed(&self, group: GroupId, id: RaftId) -> bool {
+        self.0.addressed.borrow().get(&group).is_some_and(|addressed| addressed.contains(&id))
     }
 
     /// Records the recipient of a message if the group's local replica is broken.
-    pub(super) fn note_call(&self, group: GroupId, message: &Message) {
+    pub(super) fn note_addressed(&self, group: GroupId, message: &Message) {
         if self.0.broken.borrow().contains_key(&group) {
-            let mut called = self.0.called.borrow_mut();
-            let called = called.entry(group).or_default();
-            if called.len() < CALLED_MAX {
-                called.insert(message.to);
+            let mut addressed = self.0.addressed.borrow_mut();
+            let addressed = addressed.entry(group).or_default();
+            if addressed.len() < ADDRESSED_MAX {
+                addressed.insert(message.to);
             }
         }
     }
 
     /// Retires replicas that the log found corrupt, and verifies those with a failed read.
-    pub(super) fn heed_damage(&self) {
+    pub(super) fn handle_corruption(&self) {
         for (group, what) in self.0.log.take_damaged() {
             self.retire(group, what);
         }
         for group in self.0.log.take_suspects() {
-            self.look_for_damage(group);
+            self.verify_segments(group);
         }
     }
 
     /// Starts a verification if a read error indicates corruption.
-    pub(super) fn doubt(&self, group: GroupId, error: &LogError) {
+    pub(super) fn on_read_error(&self, group: GroupId, error: &LogError) {
         if error.is_damage() {
-            self.look_for_damage(group);
+            self.verify_segments(group);
         }
     }
 
     /// Verifies all segments of a group in the background, unless that is already in progress.
-    pub(super) fn look_for_damage(&self, group: GroupId) {
-        if self.broken(group).is_some() || !self.0.doubted.borrow_mut().insert(group) {
+    pub(super) fn verify_segments(&self, group: GroupId) {
+        if self.broken(group).is_some() || !self.0.verifying.borrow_mut().insert(group) {
             return;
         }
         let this = self.clone();
-        self.0.rt.spawn("raft damage", Share::Background, async move {
-            let looked = this.0.log.verify(group).await;
-            this.0.doubted.borrow_mut().remove(&group);
-            match looked {
+        self.0.rt.spawn("raft damage", SchedulingClass::Background, async move {
+            let verified = this.0.log.verify(group).await;
+            this.0.verifying.borrow_mut().remove(&group);
+            match verified {
                 Err(error) if error.is_damage() => {
                     this.0.log.note_damage(group, &error);
                     this.retire(group, error.to_string());

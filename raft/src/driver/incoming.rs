@@ -4,7 +4,7 @@ use super::Driver;
 use crate::{
     members::RaftId,
     replica::Replica,
-    wire::{self, Envelope, Frame, Said, WireError},
+    wire::{self, Envelope, Frame, Payload, WireError},
 };
 use bytes::Bytes;
 use millpond_runtime::{NodeId, Rt};
@@ -16,19 +16,19 @@ use raft::{
 impl<R: Rt> Driver<R> {
     /// Processes a frame from node `from`.
     pub fn receive(&self, from: NodeId, frame: &Bytes) -> Result<(), WireError> {
-        let Frame { life, envelopes } = wire::decode(frame)?;
-        self.hear_of(from, life);
+        let Frame { incarnation, envelopes } = wire::decode(frame)?;
+        self.on_peer_frame(from, incarnation);
         for envelope in envelopes {
-            let Envelope { group, said } = envelope;
-            match said {
-                Said::Raft(message) => {
+            let Envelope { group, payload } = envelope;
+            match payload {
+                Payload::Raft(message) => {
                     check_batches(&message)?;
-                    self.note_call(group, &message);
-                    self.with(group, |replica| self.step(replica, (from, life), message));
+                    self.note_addressed(group, &message);
+                    self.with(group, |replica| self.step(replica, (from, incarnation), message));
                 }
-                Said::Ask(ask) => self.serve(group, from, ask),
-                Said::Piece(piece) => self.take_piece(group, from, piece),
-                Said::End(end) => self.end_snapshot(group, from, end),
+                Payload::Request(request) => self.serve_chunk(group, from, request),
+                Payload::Chunk(chunk) => self.on_chunk(group, from, chunk),
+                Payload::End(end) => self.end_snapshot(group, from, end),
             }
         }
         Ok(())
@@ -36,33 +36,33 @@ impl<R: Rt> Driver<R> {
 
     /// Reports that messages to a node were not delivered.
     pub(crate) fn unreachable(&self, node: NodeId) {
-        self.miss_offers(node);
-        for group in self.groups(|replica| !replica.quiet && replica.is_leader()) {
+        self.fail_unstarted_offers(node);
+        for group in self.groups(|replica| !replica.quiescent && replica.is_leader()) {
             self.with(group, |replica| {
                 let there: Vec<RaftId> = replica.members.nodes.iter().filter(|(_, at)| **at == node).map(|(id, _)| *id).collect();
                 for id in there {
-                    replica.ask(|raw| raw.report_unreachable(id));
+                    replica.with_raft(|raw| raw.report_unreachable(id));
                 }
             });
         }
     }
 
     /// Passes a message to Raft if Raft can handle it safely.
-    fn step(&self, replica: &mut Replica<R>, (from, life): (NodeId, u64), mut message: Message) {
+    fn step(&self, replica: &mut Replica<R>, (from, incarnation): (NodeId, u64), mut message: Message) {
         if message.to != replica.members.me {
             // Addressed to an earlier incarnation of this replica.
             return;
         }
-        replica.hear(message.from, from);
-        if self.is_too_young(replica, &message, life) {
+        replica.record_sender(message.from, from);
+        if self.must_withhold_vote(replica, &message, incarnation) {
             return;
         }
         if message.get_msg_type() == MessageType::MsgTransferLeader {
             let term = replica.term();
-            replica.lease.end(term);
+            replica.lease.revoke(term);
         }
         if message.get_msg_type() == MessageType::MsgBeat {
-            if replica.rest_with(&message, life) {
+            if replica.quiesce_follower(&message, incarnation) {
                 return;
             }
             // Treat it as a heartbeat: the response makes the leader send any missing entries.
@@ -72,34 +72,34 @@ impl<R: Rt> Driver<R> {
         // Only members wake the group: a replica unaware of its removal keeps requesting votes.
         if replica.members.nodes.contains_key(&message.from) {
             match message.get_msg_type() {
-                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => replica.quiet = false,
+                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => replica.quiescent = false,
                 _ => replica.wake(),
             }
         }
         if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
             // The leader sends the rest again.
-            let kept = self.finds_room(replica, &message.entries);
+            let kept = self.count_fitting(replica, &message.entries);
             self.count(|c| c.refused += (message.entries.len() - kept) as u64);
             message.entries.truncate(kept);
         }
-        if let Some(why) = impossible(replica, &message) {
+        if let Some(why) = find_inconsistency(replica, &message) {
             self.0.broken.borrow_mut().insert(replica.group, why);
             return;
         }
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            return self.offered(replica, from, message);
+            return self.on_snapshot_offer(replica, from, message);
         }
         // A message that Raft rejects has no effect.
-        let _ = replica.ask(|raw| raw.step(message));
+        let _ = replica.with_raft(|raw| raw.step(message));
     }
 
     /// Returns how many leading entries of a message the log has capacity for.
     ///
     /// Three kinds always fit. Entries already present confirm the match with the leader, which advances the commit index and frees capacity. Entries without records are tiny. An entry that overwrites another reuses its space.
-    fn finds_room(&self, replica: &Replica<R>, entries: &[Entry]) -> usize {
+    fn count_fitting(&self, replica: &Replica<R>, entries: &[Entry]) -> usize {
         let (log, raft_log) = (&self.0.log, &replica.raw.raft.raft_log);
         let all_but_last = entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
-        if log.room_behind(entries.len() - 1, all_but_last) {
+        if log.has_capacity_after(entries.len() - 1, all_but_last) {
             return entries.len();
         }
         let (mut taken, mut bytes) = (0, 0);
@@ -108,7 +108,7 @@ impl<R: Rt> Driver<R> {
                 continue;
             }
             let replaces = taken == 0 && entry.index <= raft_log.last_index();
-            if !replaces && !log.room_behind(taken, bytes) {
+            if !replaces && !log.has_capacity_after(taken, bytes) {
                 return kept;
             }
             (taken, bytes) = (taken + 1, bytes + entry.data.len());
@@ -123,13 +123,13 @@ fn check_batches(message: &Message) -> Result<(), WireError> {
         return Ok(());
     }
     for entry in message.entries.iter().filter(|e| e.get_entry_type() == EntryType::EntryNormal && !e.data.is_empty()) {
-        millpond_batch::check(&entry.data).map_err(|e| WireError::Shape(format!("entry {}: {e}", entry.index)))?;
+        millpond_batch::check(&entry.data).map_err(|e| WireError::Malformed(format!("entry {}: {e}", entry.index)))?;
     }
     Ok(())
 }
 
 /// Describes how the message contradicts the local log, if the replica has lost entries or diverged.
-fn impossible<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> {
+fn find_inconsistency<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> {
     let raft = &replica.raw.raft;
     if message.term < raft.term {
         return None;

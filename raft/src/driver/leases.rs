@@ -17,7 +17,7 @@ use millpond_runtime::{GroupId, Index, Nanos, NodeId, Rt, Term};
 use raft::eraftpb::{Message, MessageType};
 
 /// Incarnation bit that advertises that a node honours leases.
-const KEEPS: u64 = 1;
+const LEASE_BIT: u64 = 1;
 
 /// Lease state of a leader.
 #[derive(Default)]
@@ -27,23 +27,23 @@ pub(crate) struct Lease {
     /// Reads started before this time do not renew the lease.
     since: Nanos,
     /// Term in which the lease was revoked.
-    never_in: Term,
+    revoked_in: Term,
 }
 
 impl Lease {
     /// Resets the lease after a membership change.
-    pub(crate) fn begin_anew(&mut self, now: Nanos) {
+    pub(crate) fn reset(&mut self, now: Nanos) {
         (self.until, self.since) = (None, now);
     }
 
     /// Revokes the lease for the rest of `term`, for a leadership transfer.
-    pub(crate) fn end(&mut self, term: Term) {
-        (self.until, self.never_in) = (None, term);
+    pub(crate) fn revoke(&mut self, term: Term) {
+        (self.until, self.revoked_in) = (None, term);
     }
 
     /// Extends the lease to `began + ns` after a majority confirmed a read started at `began` in `term`.
     fn renew(&mut self, term: Term, began: Nanos, ns: u64) {
-        if term == self.never_in || began < self.since {
+        if term == self.revoked_in || began < self.since {
             return;
         }
         let until = began + ns;
@@ -57,17 +57,17 @@ impl Lease {
 
 impl<R: Rt> Driver<R> {
     /// Generates an incarnation number; see [`crate::wire::Frame::incarnation`].
-    pub(super) fn new_life(rt: &R, keeps: bool) -> u64 {
-        rt.rand() & !KEEPS | u64::from(keeps)
+    pub(super) fn new_incarnation(rt: &R, leases_enabled: bool) -> u64 {
+        rt.rand() & !LEASE_BIT | u64::from(leases_enabled)
     }
 
     /// Returns whether this node honours the leases of local and remote leaders.
-    pub(super) fn keeps_leases(&self) -> bool {
+    pub(super) fn leases_enabled(&self) -> bool {
         self.0.config.lease_drift_percent.is_some()
     }
 
     /// Returns the minimum election timeout. It runs from a replica's start or the last leader message, including the tick in progress.
-    fn missed_after_ns(&self) -> u64 {
+    fn election_timeout_ns(&self) -> u64 {
         self.0.config.tick.as_nanos() as u64 * self.0.config.election_ticks as u64
     }
 
@@ -77,9 +77,9 @@ impl<R: Rt> Driver<R> {
     pub(super) fn leased(&self, group: GroupId) -> Option<Index> {
         let replicas = self.0.replicas.borrow();
         let replica = replicas.get(&group)?;
-        let may = self.keeps_leases()
+        let may = self.leases_enabled()
             && replica.is_leader()
-            && replica.handing.is_none()
+            && replica.transfer_ticks.is_none()
             && replica.lease.holds(replica.term(), self.0.rt.mono());
         may.then(|| Index(replica.raw.raft.raft_log.committed))
     }
@@ -88,27 +88,27 @@ impl<R: Rt> Driver<R> {
     pub(super) fn renew_lease(&self, replica: &mut Replica<R>, began: Nanos) {
         let Some(drift) = self.0.config.lease_drift_percent else { return };
         let me = replica.members.me;
-        let all_keep = replica.members.nodes.iter().all(|(id, node)| *id == me || self.peer_keeps_leases(*node));
-        if replica.is_leader() && replica.raw.raft.lead_transferee.is_none() && all_keep {
-            let ns = (self.missed_after_ns() - self.0.config.tick.as_nanos() as u64) / 100 * u64::from(100_u8.saturating_sub(drift));
+        let all_enabled = replica.members.nodes.iter().all(|(id, node)| *id == me || self.peer_leases_enabled(*node));
+        if replica.is_leader() && replica.raw.raft.lead_transferee.is_none() && all_enabled {
+            let ns = (self.election_timeout_ns() - self.0.config.tick.as_nanos() as u64) / 100 * u64::from(100_u8.saturating_sub(drift));
             let term = replica.term();
             replica.lease.renew(term, began, ns);
         }
     }
 
     /// Returns whether a vote request must be ignored because a lease granted before the replica restarted may still be valid.
-    pub(super) fn is_too_young(&self, replica: &Replica<R>, message: &Message, life: u64) -> bool {
-        let asks = matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        asks && (self.keeps_leases() || life & KEEPS == KEEPS) && self.is_young(replica)
+    pub(super) fn must_withhold_vote(&self, replica: &Replica<R>, message: &Message, incarnation: u64) -> bool {
+        let is_vote_request = matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        is_vote_request && (self.leases_enabled() || incarnation & LEASE_BIT == LEASE_BIT) && self.recently_restarted(replica)
     }
 
     /// Returns whether the replica restarted less than an election timeout ago.
-    pub(super) fn is_young(&self, replica: &Replica<R>) -> bool {
-        replica.begun.is_some_and(|begun| self.0.rt.mono() < begun + self.missed_after_ns())
+    pub(super) fn recently_restarted(&self, replica: &Replica<R>) -> bool {
+        replica.restarted_at.is_some_and(|begun| self.0.rt.mono() < begun + self.election_timeout_ns())
     }
 
-    fn peer_keeps_leases(&self, node: NodeId) -> bool {
-        self.0.peers.borrow().life_of(node).is_some_and(|life| life & KEEPS == KEEPS)
+    fn peer_leases_enabled(&self, node: NodeId) -> bool {
+        self.0.peers.borrow().incarnation_of(node).is_some_and(|incarnation| incarnation & LEASE_BIT == LEASE_BIT)
     }
 }
 
@@ -124,13 +124,13 @@ mod tests {
         assert!(lease.holds(Term(3), 1_299) && !lease.holds(Term(3), 1_300) && !lease.holds(Term(4), 1_100));
         lease.renew(Term(3), 900, 300);
         assert!(lease.holds(Term(3), 1_299), "an older response does not shorten the lease");
-        lease.begin_anew(1_100);
+        lease.reset(1_100);
         assert!(!lease.holds(Term(3), 1_100));
         lease.renew(Term(3), 1_099, 300);
         assert!(!lease.holds(Term(3), 1_100), "the read predates the membership change");
         lease.renew(Term(3), 1_100, 300);
         assert!(lease.holds(Term(3), 1_200));
-        lease.end(Term(3));
+        lease.revoke(Term(3));
         lease.renew(Term(3), 1_200, 300);
         assert!(!lease.holds(Term(3), 1_250), "leadership may have been transferred");
         lease.renew(Term(5), 1_200, 300);

@@ -25,11 +25,11 @@ pub(crate) struct Read {
     began: Nanos,
     /// How far the log must be applied, once that is known.
     index: Option<Index>,
-    tell: oneshot::Sender<Result<Index, ReadError>>,
+    reply: oneshot::Sender<Result<Index, ReadError>>,
 }
 
 /// Receiver of a read's result.
-type Told = oneshot::Receiver<Result<Index, ReadError>>;
+type ReadReceiver = oneshot::Receiver<Result<Index, ReadError>>;
 
 /// Maximum number of pending reads per group; further reads fail with a retryable error.
 const READS_MAX: usize = 4096;
@@ -46,35 +46,35 @@ impl<R: Rt> Driver<R> {
             if replica.leader().is_none() {
                 return Err(ReadError::Again);
             }
-            let (number, told) = self.wait(replica, None)?;
-            replica.ask(|raw| raw.read_index(number.to_le_bytes().to_vec()));
-            Ok(told)
+            let (number, receiver) = self.register_read(replica, None)?;
+            replica.with_raft(|raw| raw.read_index(number.to_le_bytes().to_vec()));
+            Ok(receiver)
         });
         waiting.unwrap_or(Err(ReadError::Unknown(group)))?.await.unwrap_or(Err(ReadError::Again))
     }
 
     /// Waits until the committed entry at `index` is applied locally.
     async fn once_applied(&self, group: GroupId, index: Index) -> Result<Index, ReadError> {
-        let told = {
+        let receiver = {
             let mut replicas = self.0.replicas.borrow_mut();
             let replica = replicas.get_mut(&group).ok_or(ReadError::Unknown(group))?;
             if replica.applied >= index {
                 return Ok(replica.applied);
             }
-            self.wait(replica, Some(index))?.1
+            self.register_read(replica, Some(index))?.1
         };
-        told.await.unwrap_or(Err(ReadError::Again))
+        receiver.await.unwrap_or(Err(ReadError::Again))
     }
 
     /// Registers a pending read and returns its id and result receiver.
-    fn wait(&self, replica: &mut Replica<R>, index: Option<Index>) -> Result<(u64, Told), ReadError> {
+    fn register_read(&self, replica: &mut Replica<R>, index: Option<Index>) -> Result<(u64, ReadReceiver), ReadError> {
         if replica.reads.len() >= READS_MAX {
             return Err(ReadError::Again);
         }
-        let (tell, told) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let number = self.read_number();
-        replica.reads.push(Read { number, began: self.0.rt.mono(), index, tell });
-        Ok((number, told))
+        replica.reads.push(Read { number, began: self.0.rt.mono(), index, reply });
+        Ok((number, receiver))
     }
 
     /// Returns a read id that is unique across replicas and restarts, so that a stale response cannot match a new read.
@@ -91,24 +91,24 @@ impl<R: Rt> Driver<R> {
                 self.renew_lease(replica, began);
             }
         }
-        tell_reads(replica);
+        complete_reads(replica);
     }
 
     /// Fails pending reads that have timed out.
     pub(super) fn expire_reads(&self, replica: &mut Replica<R>) {
-        let patience = self.0.config.tick.as_nanos() as u64 * 2 * self.0.config.election_ticks as u64;
-        let since = self.0.rt.mono().saturating_sub(patience);
+        let timeout_ns = self.0.config.tick.as_nanos() as u64 * 2 * self.0.config.election_ticks as u64;
+        let since = self.0.rt.mono().saturating_sub(timeout_ns);
         for read in replica.reads.extract_if(.., |read| read.began < since) {
             // The caller may have dropped the receiver.
-            let _ = read.tell.send(Err(ReadError::Again));
+            let _ = read.reply.send(Err(ReadError::Again));
         }
     }
 }
 
 /// Completes the reads whose read index is applied.
-pub(super) fn tell_reads<R: Rt>(replica: &mut Replica<R>) {
+pub(super) fn complete_reads<R: Rt>(replica: &mut Replica<R>) {
     let applied = replica.applied;
     for read in replica.reads.extract_if(.., |read| read.index.is_some_and(|index| index <= applied)) {
-        let _ = read.tell.send(Ok(applied));
+        let _ = read.reply.send(Ok(applied));
     }
 }

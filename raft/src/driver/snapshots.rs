@@ -2,16 +2,16 @@
 //!
 //! Raft requests a snapshot ([`crate::storage`]), the driver takes it in the background, and Raft retries. Raft's message is only an offer: the follower then requests the chunks (see `snapshot_receive`), which are rate limited. Raft sends that follower nothing else until the outcome is reported, which always happens, at the latest on timeout. A snapshot stays valid across leader changes, so chunks are served as long as they are requested.
 
-use super::{Driver, receipt::Incoming};
+use super::{Driver, snapshot_receive::Incoming};
 use crate::{
     members::{Membership, RaftId},
-    pace::Turns,
+    throttle::RateLimiter,
     storage::Offer,
-    wire::{Envelope, Said, SnapshotAsk, SnapshotEnd, SnapshotPiece, snapshot_number},
+    wire::{Envelope, Payload, SnapshotRequest, SnapshotEnd, SnapshotChunk, snapshot_number},
 };
 use bytes::Bytes;
 use millpond_log::{LogError, Snapshot};
-use millpond_runtime::{GroupId, Nanos, NodeId, Rt, Share, limits::BLOCK_BYTES};
+use millpond_runtime::{GroupId, Nanos, NodeId, Rt, SchedulingClass, limits::BLOCK_BYTES};
 use raft::{ProgressState, SnapshotStatus, eraftpb::MessageType};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,13 +26,13 @@ const SERVED_MAX: usize = 32;
 pub(super) struct Snapshots<R: Rt> {
     /// Groups whose snapshot is being taken.
     taking: BTreeSet<GroupId>,
-    held: BTreeMap<GroupId, Held<R>>,
+    held: BTreeMap<GroupId, HeldSnapshot<R>>,
     /// Offers whose outcome Raft is waiting for, by recipient.
     offers: BTreeMap<(GroupId, RaftId), Offered>,
     /// Replicas for which a chunk is being read.
     serving: BTreeSet<(GroupId, RaftId)>,
     /// Rate limiter for outgoing chunks.
-    turns: Turns,
+    limiter: RateLimiter,
     /// Incoming transfers.
     pub(super) incoming: BTreeMap<GroupId, Rc<Incoming>>,
 }
@@ -44,14 +44,14 @@ impl<R: Rt> Default for Snapshots<R> {
             held: BTreeMap::new(),
             offers: BTreeMap::new(),
             serving: BTreeSet::new(),
-            turns: Turns::default(),
+            limiter: RateLimiter::default(),
             incoming: BTreeMap::new(),
         }
     }
 }
 
 /// A snapshot retained for sending.
-struct Held<R: Rt> {
+struct HeldSnapshot<R: Rt> {
     number: u64,
     snapshot: Rc<Snapshot<R>>,
     used: Nanos,
@@ -65,22 +65,22 @@ struct Offered {
     node: NodeId,
     /// Whether the replica has requested a chunk.
     begun: bool,
-    heard: Nanos,
+    last_activity: Nanos,
 }
 
 impl<R: Rt> Driver<R> {
     /// Returns the inactivity timeout of a snapshot transfer.
-    pub(super) fn patience(&self) -> Duration {
-        self.0.config.tick * self.0.config.snapshot_patience_ticks as u32
+    pub(super) fn snapshot_timeout(&self) -> Duration {
+        self.0.config.tick * self.0.config.snapshot_timeout_ticks as u32
     }
 
     /// Returns the time after which a chunk request is retried.
-    pub(super) fn again_after(&self) -> Duration {
+    pub(super) fn chunk_timeout(&self) -> Duration {
         self.0.config.tick * (4 * self.0.config.heartbeat_ticks) as u32
     }
 
-    pub(super) fn say(&self, node: NodeId, group: GroupId, said: Said) {
-        self.queue(node).push(Envelope { group, said });
+    pub(super) fn send(&self, node: NodeId, group: GroupId, payload: Payload) {
+        self.queue(node).push(Envelope { group, payload });
     }
 
     /// Takes a snapshot in the background unless the limit is reached. Raft retries its request.
@@ -93,7 +93,7 @@ impl<R: Rt> Driver<R> {
             }
         }
         let this = self.clone();
-        self.0.rt.spawn("raft snapshot", Share::Background, async move {
+        self.0.rt.spawn("raft snapshot", SchedulingClass::Background, async move {
             let taken = this.0.log.take_snapshot(group).await;
             this.0.snapshots.borrow_mut().taking.remove(&group);
             match taken {
@@ -102,7 +102,7 @@ impl<R: Rt> Driver<R> {
                 Err(LogError::Stopped { .. }) => {}
                 Err(error) => {
                     tracing::warn!(group = group.0, %error, "failed to take a snapshot for a follower");
-                    this.doubt(group, &error);
+                    this.on_read_error(group, &error);
                 }
             }
         });
@@ -118,16 +118,16 @@ impl<R: Rt> Driver<R> {
         };
         let number = self.0.rt.rand();
         let offer = Offer { number, index: m.index, term: m.term, conf: members.conf };
-        let held = Held { number, snapshot: Rc::new(snapshot), used: self.0.rt.mono(), done: false };
+        let held = HeldSnapshot { number, snapshot: Rc::new(snapshot), used: self.0.rt.mono(), done: false };
         self.0.snapshots.borrow_mut().held.insert(group, held);
         self.with(group, |replica| replica.raw.store().offer(Some(offer)));
     }
 
     /// Tracks an outgoing message if it is a snapshot offer, because Raft waits for the outcome.
     pub(super) fn note_offer(&self, node: NodeId, envelope: &Envelope) {
-        let Said::Raft(message) = &envelope.said else { return };
+        let Payload::Raft(message) = &envelope.payload else { return };
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            let offered = Offered { number: snapshot_number(message.get_snapshot()), node, begun: false, heard: self.0.rt.mono() };
+            let offered = Offered { number: snapshot_number(message.get_snapshot()), node, begun: false, last_activity: self.0.rt.mono() };
             self.0.snapshots.borrow_mut().offers.insert((envelope.group, message.to), offered);
             self.count(|c| c.snapshots_offered += 1);
             let entry = message.get_snapshot().get_metadata().index;
@@ -143,7 +143,7 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Fails the offers to an unreachable node whose transfer has not started, because they may have been lost.
-    pub(super) fn miss_offers(&self, node: NodeId) {
+    pub(super) fn fail_unstarted_offers(&self, node: NodeId) {
         let missed: Vec<_> = {
             let all = self.0.snapshots.borrow();
             all.offers.iter().filter(|(_, offered)| offered.node == node && !offered.begun).map(|(at, _)| *at).collect()
@@ -163,62 +163,62 @@ impl<R: Rt> Driver<R> {
             }
         }
         self.count(|c| c.snapshots_failed += u64::from(status == SnapshotStatus::Failure));
-        self.with(group, |replica| replica.ask(|raw| raw.report_snapshot(to, status)));
+        self.with(group, |replica| replica.with_raft(|raw| raw.report_snapshot(to, status)));
     }
 
     /// Serves a request for a snapshot chunk.
-    pub(super) fn serve(&self, group: GroupId, node: NodeId, ask: SnapshotAsk) {
-        let SnapshotAsk { from, to, number, file, position, bytes } = ask;
+    pub(super) fn serve_chunk(&self, group: GroupId, node: NodeId, request: SnapshotRequest) {
+        let SnapshotRequest { from, to, number, file, position, bytes } = request;
         let now = self.0.rt.mono();
         let all = &mut *self.0.snapshots.borrow_mut();
         let Some(held) = all.held.get_mut(&group).filter(|held| held.number == number) else {
-            return self.say(node, group, Said::End(SnapshotEnd { from: to, to: from, number, done: false, damaged: false }));
+            return self.send(node, group, Payload::End(SnapshotEnd { from: to, to: from, number, done: false, damaged: false }));
         };
         (held.used, held.done) = (now, false);
         if let Some(offered) = all.offers.get_mut(&(group, from)).filter(|offered| offered.number == number) {
-            (offered.begun, offered.heard) = (true, now);
+            (offered.begun, offered.last_activity) = (true, now);
         }
         if bytes == 0 || all.serving.len() >= SERVED_MAX || !all.serving.insert((group, from)) {
             return;
         }
-        let bytes = (bytes as usize).min(self.piece_max(all.serving.len()));
+        let bytes = (bytes as usize).min(self.chunk_max(all.serving.len()));
         let (this, snapshot) = (self.clone(), Rc::clone(&held.snapshot));
-        self.0.rt.spawn("raft snapshot piece", Share::Background, async move {
-            let piece = read(&snapshot, file, position, bytes).await;
-            if let Ok((_, data)) = &piece {
-                this.wait_turn(data.len()).await;
+        self.0.rt.spawn("raft snapshot piece", SchedulingClass::Background, async move {
+            let chunk = read(&snapshot, file, position, bytes).await;
+            if let Ok((_, data)) = &chunk {
+                this.throttle_snapshot(data.len()).await;
             }
             this.0.snapshots.borrow_mut().serving.remove(&(group, from));
-            match piece {
+            match chunk {
                 Ok((len, data)) => {
-                    this.count(|c| (c.snapshot_pieces, c.snapshot_bytes) = (c.snapshot_pieces + 1, c.snapshot_bytes + data.len() as u64));
-                    let piece = SnapshotPiece { from: to, to: from, number, file, position, len, data };
-                    this.say(node, group, Said::Piece(piece));
+                    this.count(|c| (c.snapshot_chunks, c.snapshot_bytes) = (c.snapshot_chunks + 1, c.snapshot_bytes + data.len() as u64));
+                    let chunk = SnapshotChunk { from: to, to: from, number, file, position, len, data };
+                    this.send(node, group, Payload::Chunk(chunk));
                 }
                 Err(error) => {
                     tracing::error!(group = group.0, node = node.0, replica = from, %error, "failed to read snapshot");
-                    this.doubt(group, &error);
-                    this.say(node, group, Said::End(SnapshotEnd { from: to, to: from, number, done: false, damaged: false }));
+                    this.on_read_error(group, &error);
+                    this.send(node, group, Payload::End(SnapshotEnd { from: to, to: from, number, done: false, damaged: false }));
                 }
             }
         });
     }
 
     /// Returns the maximum chunk size in bytes (whole blocks, at least one) at which `serving` concurrent chunks arrive before their requests are retried.
-    fn piece_max(&self, serving: usize) -> usize {
-        let bytes = u128::from(self.snapshot_rate()) * self.again_after().as_nanos() / 2_000_000_000;
+    fn chunk_max(&self, serving: usize) -> usize {
+        let bytes = u128::from(self.snapshot_rate()) * self.chunk_timeout().as_nanos() / 2_000_000_000;
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / serving.max(1);
         (share / BLOCK_BYTES * BLOCK_BYTES).max(BLOCK_BYTES)
     }
 
     /// Returns the current snapshot rate limit, in bytes per second.
     fn snapshot_rate(&self) -> u64 {
-        self.0.pace.borrow_mut().of(self.0.config.snapshot_bytes_per_second)
+        self.0.catch_up_rate.borrow_mut().allowed(self.0.config.snapshot_bytes_per_second)
     }
 
     /// Waits until the rate limit allows sending `bytes`.
-    async fn wait_turn(&self, bytes: usize) {
-        let wait = self.0.snapshots.borrow_mut().turns.wait(self.0.rt.mono(), bytes, self.snapshot_rate());
+    async fn throttle_snapshot(&self, bytes: usize) {
+        let wait = self.0.snapshots.borrow_mut().limiter.wait(self.0.rt.mono(), bytes, self.snapshot_rate());
         if wait > 0 {
             self.0.rt.sleep(Duration::from_nanos(wait)).await;
         }
@@ -235,7 +235,7 @@ impl<R: Rt> Driver<R> {
             self.report(group, end.from, if end.done { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
         }
         if end.damaged && offered {
-            self.look_for_damage(group);
+            self.verify_segments(group);
         }
         if let Some(incoming) = incoming {
             incoming.end(node, &end);
@@ -243,24 +243,24 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Releases unused snapshots and fails timed-out transfers. Called on every tick.
-    pub(super) fn look_after_snapshots(&self) {
-        self.keep_incoming();
-        let (now, patience) = (self.0.rt.mono(), self.patience().as_nanos() as Nanos);
-        let offers: Vec<_> = self.0.snapshots.borrow().offers.iter().map(|(at, offered)| (*at, offered.heard)).collect();
-        for ((group, to), heard) in offers {
+    pub(super) fn tick_snapshots(&self) {
+        self.send_snapshot_keepalives();
+        let (now, timeout_ns) = (self.0.rt.mono(), self.snapshot_timeout().as_nanos() as Nanos);
+        let offers: Vec<_> = self.0.snapshots.borrow().offers.iter().map(|(at, offered)| (*at, offered.last_activity)).collect();
+        for ((group, to), last_activity) in offers {
             let waits = self.0.replicas.borrow().get(&group).is_some_and(|replica| {
                 replica.is_leader() && replica.raw.raft.prs().get(to).is_some_and(|progress| progress.state == ProgressState::Snapshot)
             });
             if !waits {
                 self.0.snapshots.borrow_mut().offers.remove(&(group, to));
-            } else if now.saturating_sub(heard) > patience {
+            } else if now.saturating_sub(last_activity) > timeout_ns {
                 self.report(group, to, SnapshotStatus::Failure);
             }
         }
-        let idle = 2 * self.again_after().as_nanos() as Nanos;
+        let idle = 2 * self.chunk_timeout().as_nanos() as Nanos;
         let unused: Vec<GroupId> = {
             let all = self.0.snapshots.borrow();
-            let is_used = |group: &GroupId, held: &Held<R>| {
+            let is_used = |group: &GroupId, held: &HeldSnapshot<R>| {
                 (!held.done && now.saturating_sub(held.used) <= idle) || all.offers.keys().chain(&all.serving).any(|(of, _)| of == group)
             };
             all.held.iter().filter(|(group, held)| !is_used(group, held)).map(|(group, _)| *group).collect()

@@ -34,13 +34,13 @@ impl Subscriber for Listener {
 
 #[test]
 fn raft_log_records_include_group_replica_and_term() {
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    tracing::subscriber::with_default(Listener(Arc::clone(&heard)), || {
+    let events = Arc::new(Mutex::new(Vec::new()));
+    tracing::subscriber::with_default(Listener(Arc::clone(&events)), || {
         let replica = of_group(&logger(), GroupId(7)).new(o!("raft_id" => 3_u64));
         slog::warn!(replica, "lost"; "term" => 5_u64, "msg_term" => 6_u64);
         slog::error!(replica, "broken");
         slog::info!(replica, "an election"; "term" => 5_u64);
     });
-    let heard = heard.lock().expect("no test panics with it");
-    assert_eq!(*heard, ["group=7 message=lost raft replica=3 term=5", "group=7 message=broken raft replica=3"]);
+    let events = events.lock().expect("no test panics with it");
+    assert_eq!(*events, ["group=7 message=lost raft replica=3 term=5", "group=7 message=broken raft replica=3"]);
 }

@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
-fn some() -> Membership {
+fn sample() -> Membership {
     let mut all = Membership::first(11, [(11, NodeId(1)), (12, NodeId(2)), (13, NodeId(3))].into());
     all.conf.learners = vec![14];
     all.conf.voters_outgoing = vec![11, 15];
@@ -11,12 +11,12 @@ fn some() -> Membership {
 
 #[test]
 fn membership_round_trips() {
-    assert_eq!(Membership::decode(&some().encode()), Ok(some()));
+    assert_eq!(Membership::decode(&sample().encode()), Ok(sample()));
 }
 
 #[test]
 fn truncated_or_trailing_bytes_are_rejected() {
-    let bytes = some().encode();
+    let bytes = sample().encode();
     for cut in 0..bytes.len() {
         assert!(Membership::decode(&bytes[..cut]).is_err(), "{cut} bytes");
     }

@@ -1,8 +1,8 @@
 //! A cluster in the simulator, and what a step of a schedule does to it.
 
 use crate::{
-    book::Book,
-    node::{PORT, Place, live},
+    history::History,
+    node::{PORT, Endpoint, run_core},
     schedule::{Fault, Schedule},
 };
 use millpond_runtime::{
@@ -22,7 +22,7 @@ const FAILED: [&str; 2] = ["os error 5", "os error 30"];
 pub(crate) struct Cluster {
     pub(crate) sim: Sim,
     pub(crate) nodes: Vec<NodeId>,
-    pub(crate) book: Rc<Book>,
+    pub(crate) history: Rc<History>,
     /// The node whose disk is corrupt.
     pub(crate) damaged: Cell<Option<NodeId>>,
     /// The node that must stay down for now.
@@ -37,7 +37,7 @@ impl Cluster {
         let this = Self {
             sim,
             nodes: schedule.nodes.clone(),
-            book: Rc::new(Book::new(schedule)),
+            history: Rc::new(History::new(schedule)),
             damaged: Cell::default(),
             held: Cell::default(),
             failing: RefCell::default(),
@@ -51,20 +51,20 @@ impl Cluster {
     }
 
     fn boot(&self, me: NodeId) {
-        for home in 0..self.book.settings.homes {
-            let at = |node: NodeId| self.sim.node(node).addr(PORT + home);
+        for log_dir in 0..self.history.settings.log_dirs {
+            let at = |node: NodeId| self.sim.node(node).addr(PORT + log_dir);
             let peers = self.nodes.iter().filter(|node| **node != me).map(|node| (*node, at(*node))).collect();
-            let place = Place { node: me, home, peers, at: at(me) };
-            let book = Rc::clone(&self.book);
-            self.sim.node(me).start(CoreId(home), |rt| live(rt, place, book));
+            let place = Endpoint { node: me, log_dir, peers, at: at(me) };
+            let history = Rc::clone(&self.history);
+            self.sim.node(me).start(CoreId(log_dir), |rt| run_core(rt, place, history));
         }
     }
 
     /// Unregisters a stopped node and collects its counters.
     pub(crate) fn down(&self, node: NodeId) {
-        for home in 0..self.book.settings.homes {
-            if let Some((_, driver)) = self.book.homes.borrow_mut().remove(&(node, home)) {
-                self.book.counters.borrow_mut().add(&driver.counters());
+        for log_dir in 0..self.history.settings.log_dirs {
+            if let Some((_, driver)) = self.history.log_dirs.borrow_mut().remove(&(node, log_dir)) {
+                self.history.counters.borrow_mut().add(&driver.counters());
             }
         }
     }
@@ -80,16 +80,16 @@ impl Cluster {
             return;
         }
         if let Some(why) = self.sim.halted(node) {
-            let refused = self.book.refused.borrow_mut().remove(&node);
+            let refused = self.history.refused.borrow_mut().remove(&node);
             if self.damaged.get() == Some(node) {
-                self.book.mark(if refused.is_some() { "starts refused because of a corrupt log" } else { "nodes halted by a corrupt log" });
+                self.history.mark(if refused.is_some() { "starts refused because of a corrupt log" } else { "nodes halted by a corrupt log" });
                 if refused.is_some() {
                     self.down(node);
                     self.held.set(Some(node));
                     return;
                 }
             } else if self.failing.borrow().contains(&node) && FAILED.iter().any(|error| why.contains(error)) {
-                self.book.mark("nodes halted by a disk error");
+                self.history.mark("nodes halted by a disk error");
             } else {
                 panic!("node {node} halted: {why}");
             }
@@ -110,9 +110,9 @@ impl Cluster {
     }
 
     /// Clears all link and disk faults. Corrupt data stays corrupt.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_faults(&self) {
         self.sim.heal_all();
-        self.nodes.iter().for_each(|node| self.sim.node(*node).disk().calm());
+        self.nodes.iter().for_each(|node| self.sim.node(*node).disk().clear_faults());
     }
 
     fn cut(&self, pairs: impl Iterator<Item = (NodeId, NodeId)>) {
@@ -121,7 +121,7 @@ impl Cluster {
 
     /// Injects a fault.
     pub(crate) fn perform(&self, fault: &Fault) {
-        let (sim, mark) = (&self.sim, |mark| self.book.mark(mark));
+        let (sim, mark) = (&self.sim, |mark| self.history.mark(mark));
         let machine = |node: &NodeId| sim.node(*node);
         match fault {
             Fault::Kill(node) if !machine(node).is_up() => {}
@@ -136,7 +136,7 @@ impl Cluster {
             }
             Fault::CrashAtPoll(node, polls) => sim.crash_at_poll(*node, machine(node).polls() + polls),
             Fault::KillAtPoll(node, polls) => sim.kill_at_poll(*node, machine(node).polls() + polls),
-            Fault::PowerAgain(all) => {
+            Fault::PowerCycles(all) => {
                 mark("power cuts one after the other");
                 for (node, wait) in all {
                     self.crash(*node);
@@ -144,7 +144,7 @@ impl Cluster {
                     self.run_for(*wait);
                 }
             }
-            Fault::Mend => self.mend(),
+            Fault::Heal => self.clear_faults(),
             Fault::Pause(node, core, d) => machine(node).pause(*core, *d),
             Fault::SlowDisk(node, times) => machine(node).disk().slow_down(*times),
             Fault::DiskError { node, sync } => {
@@ -152,13 +152,13 @@ impl Cluster {
                 machine(node).disk().inject("/data", if *sync { DiskFault::SyncError } else { DiskFault::WriteError });
             }
             Fault::JumpClock(node, ms) => machine(node).jump_wall(*ms),
-            Fault::Quiet(quiet) => {
+            Fault::PauseClients(paused) => {
                 mark("pauses of all clients");
-                self.book.quiet.set(*quiet);
+                self.history.clients_paused.set(*paused);
             }
-            Fault::Want(group, some) => {
+            Fault::Reassign(group, some) => {
                 mark("moves of groups");
-                self.book.wanted.borrow_mut().insert(*group, some.clone());
+                self.history.wanted.borrow_mut().insert(*group, some.clone());
             }
             Fault::Transfer(group, to) => self.transfer(*group, *to),
             Fault::UpAll => self.up_all(),
@@ -170,12 +170,12 @@ impl Cluster {
             | Fault::Reset(..) => {
                 self.break_link(fault);
             }
-            Fault::Exchange(_) | Fault::Rot(..) | Fault::Misdirect { .. } | Fault::Rollback { .. } => self.lose_disk(fault),
+            Fault::ReplaceDisk(_) | Fault::Corrupt(..) | Fault::Misdirect { .. } | Fault::Rollback { .. } => self.lose_disk(fault),
         }
     }
 
     fn break_link(&self, fault: &Fault) {
-        let (sim, mark) = (&self.sim, |mark| self.book.mark(mark));
+        let (sim, mark) = (&self.sim, |mark| self.history.mark(mark));
         match fault {
             Fault::CutOneWay(from, to) => {
                 mark("one-way partitions");
@@ -185,15 +185,15 @@ impl Cluster {
                 mark("two-way partitions");
                 self.cut([(*a, *b), (*b, *a)].into_iter());
             }
-            Fault::Isolate { node, deaf, mute } => {
-                mark(match (deaf, mute) {
+            Fault::Isolate { node, inbound, outbound } => {
+                mark(match (inbound, outbound) {
                     (true, true) => "nodes cut off from all others",
                     (true, false) => "nodes with all incoming links cut",
                     _ => "nodes with all outgoing links cut",
                 });
                 let others = || self.nodes.iter().filter(|other| *other != node);
-                self.cut(others().filter(|_| *mute).map(|other| (*node, *other)));
-                self.cut(others().filter(|_| *deaf).map(|other| (*other, *node)));
+                self.cut(others().filter(|_| *outbound).map(|other| (*node, *other)));
+                self.cut(others().filter(|_| *inbound).map(|other| (*other, *node)));
             }
             Fault::Clog(from, to, d) => sim.clog(*from, *to, *d),
             Fault::SlowLink(a, b, times) => {
@@ -206,10 +206,10 @@ impl Cluster {
     }
 
     fn transfer(&self, group: GroupId, to: NodeId) {
-        let leads = |node: &&NodeId| self.book.home(**node, group).is_some_and(|(_, driver)| driver.status(group).is_some_and(|s| s.leads));
-        if let Some((_, driver)) = self.nodes.iter().find(leads).and_then(|node| self.book.home(*node, group)) {
-            self.book.mark("leadership transfers requested");
-            driver.transfer(group, self.book.replica(group, to));
+        let leads = |node: &&NodeId| self.history.log_dir(**node, group).is_some_and(|(_, driver)| driver.status(group).is_some_and(|s| s.leads));
+        if let Some((_, driver)) = self.nodes.iter().find(leads).and_then(|node| self.history.log_dir(*node, group)) {
+            self.history.mark("leadership transfers requested");
+            driver.transfer(group, self.history.replica(group, to));
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Producer and reader tasks, which run on every node until it stops.
 
-use crate::book::{Book, Current};
+use crate::history::{History, Current};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_log::{Log, ReadLimits};
-use millpond_raft::{Driver, Lost, ProposeError};
+use millpond_raft::{Driver, OutcomeUnknown, ProposeError};
 use millpond_runtime::{GroupId, Offset, Rt, rt::timeout, sim::SimRt};
 use std::{rc::Rc, time::Duration};
 
@@ -28,21 +28,21 @@ pub(crate) fn value_of(batch: &Bytes) -> u64 {
 }
 
 /// Sleeps for a random time, longer while the clients are paused.
-async fn pause(rt: &SimRt, book: &Book, most_us: u64) {
-    let us = rt.rand() % (most_us * book.settings.patience);
-    rt.sleep(Duration::from_micros(if book.quiet.get() { 100_000 + us } else { us })).await;
+async fn pause(rt: &SimRt, history: &History, most_us: u64) {
+    let us = rt.rand() % (most_us * history.settings.pause_factor);
+    rt.sleep(Duration::from_micros(if history.clients_paused.get() { 100_000 + us } else { us })).await;
 }
 
 /// Reads periodically and checks that all previously acknowledged writes are visible.
-pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>), log: Log<SimRt>, group: GroupId) {
+pub(crate) async fn read_on(rt: SimRt, (driver, history): (Driver<SimRt>, Rc<History>), log: Log<SimRt>, group: GroupId) {
     let (mut before, mut of) = (Offset(0), None);
     loop {
-        pause(&rt, &book, 200_000).await;
-        if book.quiet.get() {
+        pause(&rt, &history, 200_000).await;
+        if history.clients_paused.get() {
             continue;
         }
         // A rebuilt replica starts empty.
-        if std::mem::replace(&mut of, driver.kept(group)) != of {
+        if std::mem::replace(&mut of, driver.stored_replica_id(group)) != of {
             before = Offset(0);
         }
         // A record read from any replica must never change.
@@ -52,32 +52,32 @@ pub(crate) async fn read_on(rt: SimRt, (driver, book): (Driver<SimRt>, Rc<Book>)
         let limits = ReadLimits { bytes_max: 64 << 10, end };
         for batch in log.read(group, Offset(end.0.saturating_sub(5)), limits).await.map_or(Vec::new(), |out| out.batches) {
             let (offset, value) = (Offset(Header::parse(&batch).unwrap().base_offset), value_of(&batch));
-            let first = *book.seen.borrow_mut().entry((group, offset)).or_insert(value);
+            let first = *history.seen.borrow_mut().entry((group, offset)).or_insert(value);
             assert_eq!(first, value, "two readers saw different records at offset {offset} of group {group}");
         }
-        let acked = book.acked_end.borrow().get(&group).copied();
+        let acked = history.acked_end.borrow().get(&group).copied();
         if driver.read_index(group).await.is_ok() {
             let end = log.state(group).map(|state| state.high_watermark);
             assert!(acked.is_none_or(|acked| Some(acked) < end), "offset {acked:?} of group {group} was acknowledged, a read sees {end:?}");
-            book.mark("linearizable reads");
+            history.mark("linearizable reads");
         }
     }
 }
 
 /// Produces random batches while this replica is the leader.
-pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book: Rc<Book>) {
+pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, history: Rc<History>) {
     loop {
-        pause(&rt, &book, 40_000).await;
-        if book.quiet.get() || !driver.status(group).is_some_and(|status| status.leads) {
+        pause(&rt, &history, 40_000).await;
+        if history.clients_paused.get() || !driver.status(group).is_some_and(|status| status.leads) {
             continue;
         }
-        let value = book.value();
+        let value = history.value();
         let (batch, header) = batch(value, rt.rand() as usize % 3_000, None);
         match driver.propose(group, batch, &header) {
             Ok(proposed) => match timeout(&rt, Duration::from_secs(5), proposed.committed()).await {
-                Ok(Ok(offset)) => book.ack(group, offset, value),
-                Ok(Err(Lost)) => book.mark("writes with unknown outcome"),
-                Err(_) => book.mark("writes timed out"),
+                Ok(Ok(offset)) => history.ack(group, offset, value),
+                Ok(Err(OutcomeUnknown)) => history.mark("writes with unknown outcome"),
+                Err(_) => history.mark("writes timed out"),
             },
             Err(ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Unknown(_)) => {}
             Err(ProposeError::Log(error)) if error.is_retryable() => {}
@@ -87,23 +87,23 @@ pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book:
 }
 
 /// Resends the group's current batch until it is acknowledged.
-pub(crate) async fn resend(rt: SimRt, driver: Driver<SimRt>, group: GroupId, book: Rc<Book>) {
+pub(crate) async fn resend(rt: SimRt, driver: Driver<SimRt>, group: GroupId, history: Rc<History>) {
     loop {
-        pause(&rt, &book, 40_000).await;
-        if book.quiet.get() {
+        pause(&rt, &history, 40_000).await;
+        if history.clients_paused.get() {
             continue;
         }
-        let Current { sequence, value } = book.current(group);
+        let Current { sequence, value } = history.current(group);
         let (batch, header) = batch(value, 100, Some(Producer { id: 5, epoch: 0, base_sequence: sequence }));
         let Ok(proposed) = driver.propose(group, batch, &header) else { continue };
         if proposed.duplicate {
-            book.mark("duplicate batches detected");
+            history.mark("duplicate batches detected");
         }
         if let Ok(Ok(offset)) = timeout(&rt, Duration::from_millis(500), proposed.committed()).await
-            && book.current(group).sequence == sequence
+            && history.current(group).sequence == sequence
         {
-            book.ack(group, offset, value);
-            book.next(group, sequence + 1);
+            history.ack(group, offset, value);
+            history.next(group, sequence + 1);
         }
     }
 }

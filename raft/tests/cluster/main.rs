@@ -27,7 +27,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
-mod book;
+mod history;
 mod check;
 mod cluster;
 mod disks;

@@ -76,7 +76,7 @@ pub(crate) fn run(schedule: &Schedule) -> Result<Outcome, Failure> {
 
 /// Aggregated results of many runs.
 #[derive(Debug, Default)]
-pub(crate) struct Sum {
+pub(crate) struct Summary {
     pub(crate) first: u64,
     pub(crate) seeds: u64,
     /// Total occurrences and number of runs, per mark.
@@ -87,11 +87,11 @@ pub(crate) struct Sum {
     pub(crate) failures: BTreeMap<u64, Failure>,
 }
 
-impl Sum {
+impl Summary {
     fn add(&mut self, schedule: &Schedule, outcome: Outcome) {
         self.seeds += 1;
         self.elapsed += outcome.elapsed;
-        *self.shapes.entry((schedule.nodes.len(), schedule.settings.homes)).or_default() += 1;
+        *self.shapes.entry((schedule.nodes.len(), schedule.settings.log_dirs)).or_default() += 1;
         for (mark, n) in outcome.marks {
             self.mark(mark, n);
         }
@@ -106,10 +106,10 @@ impl Sum {
 
 /// Runs many seeds on `jobs` threads, some of them twice. The summary does not depend on thread scheduling.
 #[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own; progress is about the real time")]
-pub(crate) fn many(first: u64, seeds: u64, jobs: usize) -> Sum {
-    let sum = Mutex::new(Sum { first, ..Sum::default() });
+pub(crate) fn many(first: u64, seeds: u64, jobs: usize) -> Summary {
+    let sum = Mutex::new(Summary { first, ..Summary::default() });
     let (next, began) = (AtomicU64::new(first), std::time::Instant::now());
-    let said = AtomicU64::new(0);
+    let reported = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
@@ -139,7 +139,7 @@ pub(crate) fn many(first: u64, seeds: u64, jobs: usize) -> Sum {
                         }
                     }
                     let minutes = began.elapsed().as_secs() / 60;
-                    if said.fetch_max(minutes, Ordering::Relaxed) < minutes {
+                    if reported.fetch_max(minutes, Ordering::Relaxed) < minutes {
                         let done = sum.seeds;
                         eprintln!(
                             "{done} of {seeds} seeds, {:.1} a second, {} failed",

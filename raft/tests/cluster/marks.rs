@@ -1,6 +1,6 @@
 //! Coverage marks: an event that never occurs across many seeds is not tested.
 
-use crate::{cluster::Cluster, many::Sum};
+use crate::{cluster::Cluster, many::Summary};
 use std::{collections::BTreeMap, fmt::Write as _};
 
 /// Each mark with the number of seeds within which it must occur: ten times the number that typically reaches it once.
@@ -109,42 +109,42 @@ const SIMULATED: &[(&str, &str)] = &[
 
 /// Returns all marks counted in a run.
 pub(crate) fn of(cluster: &Cluster) -> BTreeMap<&'static str, u64> {
-    let book = &cluster.book;
-    let counters = *book.counters.borrow();
-    book.add("writes acknowledged", book.acked.borrow().len() as u64);
-    book.add("reads of segments for followers", counters.lag_reads);
-    book.add("followers that needed deleted entries", counters.lag_gone);
-    book.add("replicas restarted", counters.begun_anew);
-    book.add("entries rejected for lack of capacity", counters.refused);
-    book.add("membership changes", counters.changes);
-    book.add("elections seen", counters.elections);
-    book.add("groups quiesced", counters.rests);
-    book.add("reads by a lease", counters.lease_reads);
-    book.add("replicas woken by a silent or restarted node", counters.woken);
-    book.add("snapshots offered", counters.snapshots_offered);
-    book.add("snapshots installed", counters.snapshots_installed);
-    book.add("snapshot chunk retries", counters.snapshots_resumed);
-    book.add("snapshots failed", counters.snapshots_failed);
+    let history = &cluster.history;
+    let counters = *history.counters.borrow();
+    history.add("writes acknowledged", history.acked.borrow().len() as u64);
+    history.add("reads of segments for followers", counters.catch_up_reads);
+    history.add("followers that needed deleted entries", counters.catch_up_misses);
+    history.add("replicas restarted", counters.restarts);
+    history.add("entries rejected for lack of capacity", counters.refused);
+    history.add("membership changes", counters.changes);
+    history.add("elections seen", counters.elections);
+    history.add("groups quiesced", counters.quiesced);
+    history.add("reads by a lease", counters.lease_reads);
+    history.add("replicas woken by a silent or restarted node", counters.woken);
+    history.add("snapshots offered", counters.snapshots_offered);
+    history.add("snapshots installed", counters.snapshots_installed);
+    history.add("snapshot chunk retries", counters.snapshots_resumed);
+    history.add("snapshots failed", counters.snapshots_failed);
     let simulated = cluster.sim.coverage();
     for (name, mark) in SIMULATED {
-        book.add(mark, simulated.get(name).copied().unwrap_or(0));
+        history.add(mark, simulated.get(name).copied().unwrap_or(0));
     }
-    book.marks()
+    history.marks()
 }
 
 /// Returns the marks that should have occurred in this many seeds but did not.
-pub(crate) fn missing(sum: &Sum) -> Vec<&'static str> {
+pub(crate) fn missing(sum: &Summary) -> Vec<&'static str> {
     let never = |(mark, within): &&(&'static str, u64)| sum.seeds >= *within && !sum.marks.contains_key(mark);
     MARKS.iter().filter(never).map(|(mark, _)| *mark).collect()
 }
 
 /// The coverage table, in Markdown.
-pub(crate) fn table(sum: &Sum) -> String {
+pub(crate) fn table(sum: &Summary) -> String {
     let mut out = String::new();
     let nodes: Vec<String> = sum
         .shapes
         .iter()
-        .map(|((nodes, homes), n)| format!("{n} of {nodes} nodes with {homes} core{}", if *homes == 1 { "" } else { "s" }))
+        .map(|((nodes, log_dirs), n)| format!("{n} of {nodes} nodes with {log_dirs} core{}", if *log_dirs == 1 { "" } else { "s" }))
         .collect();
     let _ = writeln!(
         out,

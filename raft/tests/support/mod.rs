@@ -5,9 +5,9 @@
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression};
 use millpond_log::{GroupConfig, Log, LogConfig};
-use millpond_raft::{Driver, Membership, RaftConfig, RaftId, accept, link, wire::Greeting};
+use millpond_raft::{Driver, Membership, RaftConfig, RaftId, accept, link, wire::Handshake};
 use millpond_runtime::{
-    Conn, ConnWrite, CoreId, GroupId, Listener, NodeId, Rt, Share,
+    Conn, ConnWrite, CoreId, GroupId, Listener, NodeId, Rt, SchedulingClass,
     sim::{Sim, SimRt},
 };
 use std::{net::SocketAddr, path::PathBuf};
@@ -50,10 +50,10 @@ impl Setup {
         let at = |node: NodeId| sim.node(node).addr(PORT);
         let peers = NODES.into_iter().filter(|node| *node != me).map(|node| (node, at(node))).collect();
         let (at, setup) = (at(me), self.clone());
-        sim.node(me).start(CoreId(0), |rt| setup.live(rt, me, peers, at, ready));
+        sim.node(me).start(CoreId(0), |rt| setup.run(rt, me, peers, at, ready));
     }
 
-    async fn live(
+    async fn run(
         self,
         rt: SimRt,
         me: NodeId,
@@ -72,17 +72,17 @@ impl Setup {
             }
         }
         for (to, at) in peers {
-            link(&driver, to, move || Some((at, Greeting { cluster: 7, from: me, to, home: 0, age: 0, start: 0 })));
+            link(&driver, to, move || Some((at, Handshake { cluster: 7, from: me, to, log_dir: 0, disk_generation: 0, start: 0 })));
         }
         let listener = rt.listen(at).await.unwrap();
         ready(log, driver.clone());
         loop {
             let Ok(conn) = listener.accept().await else { continue };
             let driver = driver.clone();
-            rt.spawn("peer", Share::Serve, async move {
+            rt.spawn("peer", SchedulingClass::Serve, async move {
                 // Broken connections are expected.
                 let (mut read, mut write) = conn.split();
-                let _ = accept(&mut read, async |welcome| write.send(&[welcome]).await, BytesMut::new(), (7, me), |_| Some(driver.clone()))
+                let _ = accept(&mut read, async |reply| write.send(&[reply]).await, BytesMut::new(), (7, me), |_| Some(driver.clone()))
                     .await;
             });
         }

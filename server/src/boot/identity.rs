@@ -7,7 +7,7 @@
 //!
 //! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]), and a log directory exists only if the file counts it. A data directory with log directories but without this file is rejected: a new identity would orphan its records.
 
-use super::block;
+use super::atomic_file;
 use crate::{
     catalog::FOUNDER,
     node::{
@@ -25,12 +25,12 @@ const MAGIC: &[u8; 8] = b"MPNODE\0\0";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 32;
 /// Maximum log directories per node.
-pub const HOMES_MAX: u16 = 1_024;
+pub const LOG_DIRS_MAX: u16 = 1_024;
 
 /// Returns the name of a log directory.
 #[must_use]
-pub fn home_name(home: u16) -> String {
-    format!("core-{home:02}")
+pub fn log_dir_name(log_dir: u16) -> String {
+    format!("core-{log_dir:02}")
 }
 
 /// Encodes the identity file.
@@ -39,7 +39,7 @@ pub fn encode(identity: Identity) -> Vec<u8> {
     let mut out = Vec::with_capacity(BLOCK_BYTES);
     out.put_slice(MAGIC);
     out.put_u32_le(VERSION);
-    out.put_u16_le(identity.homes);
+    out.put_u16_le(identity.log_dirs);
     out.put_u16_le(0);
     out.put_u64_le(identity.cluster_id);
     out.put_u64_le(identity.node_id);
@@ -50,7 +50,7 @@ pub fn encode(identity: Identity) -> Vec<u8> {
 
 /// Whether `bytes` start with this file's magic number.
 #[must_use]
-pub fn is_it(bytes: &[u8]) -> bool {
+pub fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
@@ -59,9 +59,9 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
     let read = || {
         let mut reader = Reader::new(bytes);
         let head = (reader.take(8)?, reader.u32()?, reader.u16()?, reader.u16()?, reader.u64()?, reader.u64()?, reader.u32()?);
-        Ok::<_, millpond_runtime::codec::Short>(head)
+        Ok::<_, millpond_runtime::codec::UnexpectedEof>(head)
     };
-    let (magic, version, homes, _, cluster_id, node_id, crc) = read().map_err(|short| short.to_string())?;
+    let (magic, version, log_dirs, _, cluster_id, node_id, crc) = read().map_err(|short| short.to_string())?;
     if magic != MAGIC {
         return Err("bad magic number: not a node identity file".into());
     }
@@ -71,10 +71,10 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
     if version != VERSION {
         return Err(format!("it has version {version}, this is version {VERSION}"));
     }
-    if !(1..=HOMES_MAX).contains(&homes) {
-        return Err(format!("invalid number of log directories: {homes}"));
+    if !(1..=LOG_DIRS_MAX).contains(&log_dirs) {
+        return Err(format!("invalid number of log directories: {log_dirs}"));
     }
-    Ok(Identity { cluster_id, node_id, homes })
+    Ok(Identity { cluster_id, node_id, log_dirs })
 }
 
 /// Loads the node's identity, or creates it at the first start.
@@ -86,7 +86,7 @@ pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined:
         StartFailed::new(format!("cannot use the data directory {}", data.display()), e, "check the directory's permissions and the disk")
     };
     rt.create_dir_all(data).await.map_err(failed)?;
-    let cores = u16::try_from(cores).unwrap_or(u16::MAX).min(HOMES_MAX);
+    let cores = u16::try_from(cores).unwrap_or(u16::MAX).min(LOG_DIRS_MAX);
     let mut identity = match read(rt, data).await? {
         Some(identity) => identity,
         None => {
@@ -99,32 +99,32 @@ pub async fn establish<R: Rt>(rt: &R, config: &NodeConfig, cores: usize, joined:
                     "restore the file, or choose another directory with --data",
                 ));
             }
-            let identity = begin(rt, config, cores, joined).await?;
-            block::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
+            let identity = create(rt, config, cores, joined).await?;
+            atomic_file::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
             tracing::info!(data = %data.display(), cluster = identity.cluster(), node = identity.node_id, "initialized a new node");
             return Ok(identity);
         }
     };
-    if identity.homes < cores {
-        tracing::info!(before = identity.homes, now = cores, "adding log directories for new cores: new partitions will use all of them");
-        identity.homes = cores;
-        block::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
+    if identity.log_dirs < cores {
+        tracing::info!(before = identity.log_dirs, now = cores, "adding log directories for new cores: new partitions will use all of them");
+        identity.log_dirs = cores;
+        atomic_file::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
     }
     Ok(identity)
 }
 
 /// Creates the identity of a new node by bootstrapping or joining a cluster.
-async fn begin<R: Rt>(rt: &R, config: &NodeConfig, cores: u16, joined: &mut Option<JoinReply>) -> Result<Identity, StartFailed> {
+async fn create<R: Rt>(rt: &R, config: &NodeConfig, cores: u16, joined: &mut Option<JoinReply>) -> Result<Identity, StartFailed> {
     if config.join.is_empty() {
         // 0 stands for "no cluster" elsewhere.
-        return Ok(Identity { cluster_id: rt.rand().max(1), node_id: FOUNDER, homes: cores });
+        return Ok(Identity { cluster_id: rt.rand().max(1), node_id: FOUNDER, log_dirs: cores });
     }
-    let reply = super::join::ask(rt, config, None, usize::from(cores)).await?;
-    let homes = u16::try_from(reply.homes).ok().filter(|homes| (1..=HOMES_MAX).contains(homes));
-    let Some(homes) = homes.filter(|_| reply.node_id > FOUNDER && reply.meta_replica != 0 && reply.cluster_id != 0) else {
+    let reply = super::join::request_join(rt, config, None, usize::from(cores)).await?;
+    let log_dirs = u16::try_from(reply.log_dirs).ok().filter(|log_dirs| (1..=LOG_DIRS_MAX).contains(log_dirs));
+    let Some(log_dirs) = log_dirs.filter(|_| reply.node_id > FOUNDER && reply.meta_replica != 0 && reply.cluster_id != 0) else {
         return Err(StartFailed::new("cannot join the cluster", "invalid join response", "use the same version on all nodes"));
     };
-    let identity = Identity { cluster_id: reply.cluster_id, node_id: reply.node_id, homes };
+    let identity = Identity { cluster_id: reply.cluster_id, node_id: reply.node_id, log_dirs };
     *joined = Some(reply);
     Ok(identity)
 }
@@ -141,7 +141,7 @@ pub(super) async fn read<R: Rt>(rt: &R, data: &Path) -> Result<Option<Identity>,
     let failed = |why: String| {
         StartFailed::new(format!("cannot read {}", path.display()), why, "restore the file from a copy; the records are untouched")
     };
-    let bytes = block::read(rt, &path).await.map_err(|e| failed(e.to_string()))?;
+    let bytes = atomic_file::read(rt, &path).await.map_err(|e| failed(e.to_string()))?;
     bytes.map(|bytes| decode(&bytes)).transpose().map_err(failed)
 }
 

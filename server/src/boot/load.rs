@@ -4,7 +4,7 @@ use crate::{
     catalog::OFFSETS,
     coordinator::{Coordinator, EPOCHS_AFTER_MAX},
     keyed::BadRecord,
-    node::{Core, groups::Seat, partition::Partition, shared::StartFailed},
+    node::{Core, groups::CoordinatorHandle, partition::Partition, shared::StartFailed},
 };
 use millpond_batch::{DecompressLimits, records};
 use millpond_log::{Log, ReadLimits};
@@ -58,12 +58,12 @@ pub async fn keyed_from<R: Rt>(
 }
 
 /// Loads the coordinators of this core's unreplicated `__consumer_offsets` partitions and starts group maintenance. Replicated ones are loaded when this node becomes leader.
-pub(super) async fn positions<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
+pub(super) async fn committed_offsets<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
     let route = core.route(OFFSETS);
-    for (number, place) in route.iter().flat_map(|route| route.places.iter().enumerate()) {
+    for (number, place) in route.iter().flat_map(|route| route.partitions.iter().enumerate()) {
         let Some(partition) = place.here.as_ref().filter(|partition| !partition.is_replica()) else { continue };
         let coordinator = coordinator(core, partition).await?;
-        core.coordinators.borrow_mut().insert(number as u32, Rc::new(Seat::new(coordinator, Term(0))));
+        core.coordinators.borrow_mut().insert(number as u32, Rc::new(CoordinatorHandle::new(coordinator, Term(0))));
     }
     core.watch_groups();
     Ok(())
@@ -71,7 +71,7 @@ pub(super) async fn positions<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFail
 
 /// Loads the coordinator of a partition of `__consumer_offsets`. Kafka groups recover their persisted members; native groups have none.
 pub async fn coordinator<R: Rt>(core: &Core<R>, partition: &Partition<R>) -> Result<Coordinator, StartFailed> {
-    let here = core.route(OFFSETS).map_or(1, |route| route.places.iter().filter(|place| place.here.is_some()).count());
+    let here = core.route(OFFSETS).map_or(1, |route| route.partitions.iter().filter(|place| place.here.is_some()).count());
     let mut coordinator = Coordinator::with_epochs_after(core.rt.rand() & EPOCHS_AFTER_MAX);
     keyed(&core.rt, &partition.log, partition.group, |key, value| coordinator.apply(key, value)).await?;
     coordinator.bound_bytes(core.plan.groups / here.max(1));

@@ -6,7 +6,7 @@
 
 use super::{identity, load};
 use crate::{
-    catalog::{Catalog, Home, META, META_GROUP},
+    catalog::{Catalog, LogDirId, META, META_GROUP},
     node::{NodeConfig, shared::StartFailed},
 };
 use millpond_log::{HardState, Log, LogConfig, LogError, Members};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 /// State of a local replica, for judging what a forced recovery would lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct SurvivingReplica {
     /// Topic name; `__meta` for the catalog.
     pub topic: String,
     /// Partition number; 0 for the catalog.
@@ -34,19 +34,19 @@ pub struct Left {
 }
 
 /// Lists all replicas of a stopped node and makes each `chosen` one (by topic and partition) the only member of its group.
-pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u32) -> bool) -> Result<Vec<Left>, StartFailed> {
+pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u32) -> bool) -> Result<Vec<SurvivingReplica>, StartFailed> {
     let data = config.data.display();
     let nothing =
         || StartFailed::new(format!("cannot recover {data}"), "there is no node in it", "give the data directory of a node: --data DIR");
     let node = identity::read(rt, &config.data).await?.ok_or_else(nothing)?;
     let (mut catalog, mut all) = (Catalog::new(), Vec::new());
-    for home in 0..node.homes {
-        let dir = config.data.join(identity::home_name(home));
+    for log_dir in 0..node.log_dirs {
+        let dir = config.data.join(identity::log_dir_name(log_dir));
         let settings =
-            LogConfig { cluster_id: node.cluster_id, node_id: node.node_id, ..config.log_config(home, 1, usize::from(node.homes)) };
+            LogConfig { cluster_id: node.cluster_id, node_id: node.node_id, ..config.log_config(log_dir, 1, usize::from(node.log_dirs)) };
         let failed = |e: LogError| StartFailed::new(format!("cannot recover {}", dir.display()), &e, e.advice());
         let (log, _) = Log::open(rt.clone(), dir.clone(), settings).await.map_err(failed)?;
-        if Home(home) == Home(0) {
+        if LogDirId(log_dir) == LogDirId(0) {
             load::keyed(rt, &log, META_GROUP, |key, value| catalog.apply(key, value).map(drop)).await?;
         }
         let mut groups = log.groups();
@@ -59,7 +59,7 @@ pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u
                 None => continue,
             };
             let act = chosen(&topic, partition);
-            all.extend(one(&log, group, NodeId(node.node_id), (topic, partition), act).await.map_err(failed)?);
+            all.extend(recover_group(&log, group, NodeId(node.node_id), (topic, partition), act).await.map_err(failed)?);
         }
         log.close().await;
     }
@@ -68,16 +68,16 @@ pub async fn recover<R: Rt>(rt: &R, config: &NodeConfig, chosen: impl Fn(&str, u
 }
 
 /// Inspects one group and recovers it if `act` is set; `None` if it is unreplicated.
-async fn one<R: Rt>(
+async fn recover_group<R: Rt>(
     log: &Log<R>,
     group: GroupId,
     node: NodeId,
     (topic, partition): (String, u32),
     act: bool,
-) -> Result<Option<Left>, LogError> {
+) -> Result<Option<SurvivingReplica>, LogError> {
     let (Some(replica), Some(state)) = (log.replica(group), log.state(group)) else { return Ok(None) };
     let known = Membership::decode(&replica.members.bytes).map_err(|e| LogError::Replica { group, what: e.to_string() })?;
-    let left = Left {
+    let left = SurvivingReplica {
         topic,
         partition,
         voters: known.conf.voters.len(),
@@ -89,8 +89,8 @@ async fn one<R: Rt>(
     if act {
         // Keep the others as known non-members so that the leader logs their removal; otherwise new replicas replaying the log would count them.
         let nodes = known.nodes.into_iter().chain([(known.me, node)]).collect();
-        let alone = Membership { nodes, ..Membership::first(known.me, BTreeMap::from([(known.me, node)])) };
-        log.set_members(group, Members { index: replica.last_index, bytes: alone.encode() })?;
+        let single_voter = Membership { nodes, ..Membership::first(known.me, BTreeMap::from([(known.me, node)])) };
+        log.set_members(group, Members { index: replica.last_index, bytes: single_voter.encode() })?;
         let lsn = log.set_hard_state(group, HardState { commit: replica.last_index, ..replica.hard })?;
         log.synced(lsn).await?;
     }

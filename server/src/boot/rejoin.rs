@@ -11,17 +11,17 @@ use millpond_runtime::{Rt, rt::timeout};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// How long an address of `--join` may take to name its cluster. Nodes that are down must not delay a restart for long.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster that the `--join` addresses belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Named {
+enum SeedCluster {
     /// At least one address is a node of this node's own cluster.
     Own,
     /// The addresses that responded belong to these other clusters.
     Other(BTreeSet<String>),
     /// No address responded.
-    Silent,
+    Unreachable,
 }
 
 /// Refuses to start a node whose data directory does not belong to the cluster that `--join` names.
@@ -45,7 +45,7 @@ pub(super) async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
         let advice = "give an empty directory with --data DIR to join, or leave out --join to serve what this directory holds";
         StartFailed::new("cannot join the cluster", why, advice)
     })?;
-    if named == Named::Silent {
+    if named == SeedCluster::Unreachable {
         tracing::info!(
             cluster = own,
             "no --join address responds; continuing in the cluster that the data directory belongs to"
@@ -55,12 +55,12 @@ pub(super) async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
 }
 
 /// Whether the node may start, or why not. `is_expected` if its cluster has, or may have, other nodes that `--join` can name.
-fn decide(named: &Named, is_expected: bool) -> Result<(), String> {
+fn decide(named: &SeedCluster, is_expected: bool) -> Result<(), String> {
     match named {
-        Named::Own => Ok(()),
-        Named::Silent if is_expected => Ok(()),
-        Named::Silent => Err("that cluster has no other node, and no address of --join answers".into()),
-        Named::Other(clusters) => {
+        SeedCluster::Own => Ok(()),
+        SeedCluster::Unreachable if is_expected => Ok(()),
+        SeedCluster::Unreachable => Err("that cluster has no other node, and no address of --join answers".into()),
+        SeedCluster::Other(clusters) => {
             let names: Vec<&str> = clusters.iter().map(String::as_str).collect();
             Err(format!("--join names cluster {}", names.join(" and ")))
         }
@@ -68,12 +68,12 @@ fn decide(named: &Named, is_expected: bool) -> Result<(), String> {
 }
 
 /// Probes addresses for their cluster id in turn, until one belongs to `own`.
-async fn clusters_at<R: Rt>(rt: &R, addresses: &[SocketAddr], own: &str, is_member: impl Fn(SocketAddr) -> bool) -> Named {
+async fn clusters_at<R: Rt>(rt: &R, addresses: &[SocketAddr], own: &str, is_member: impl Fn(SocketAddr) -> bool) -> SeedCluster {
     let mut clusters = BTreeSet::new();
     for at in addresses {
-        let answer = timeout(rt, ANSWER_MAX, open_native(rt, *at)).await.map_err(|late| late.to_string()).and_then(|done| done);
-        match answer {
-            Ok((welcome, ..)) if welcome.cluster_id == own => return Named::Own,
+        let response = timeout(rt, PROBE_TIMEOUT, open_native(rt, *at)).await.map_err(|late| late.to_string()).and_then(|done| done);
+        match response {
+            Ok((welcome, ..)) if welcome.cluster_id == own => return SeedCluster::Own,
             Ok((welcome, ..)) if is_member(*at) => tracing::error!(
                 %at,
                 own,
@@ -85,7 +85,7 @@ async fn clusters_at<R: Rt>(rt: &R, addresses: &[SocketAddr], own: &str, is_memb
             Err(why) => tracing::debug!(%at, why, "no response from --join address"),
         }
     }
-    if clusters.is_empty() { Named::Silent } else { Named::Other(clusters) }
+    if clusters.is_empty() { SeedCluster::Unreachable } else { SeedCluster::Other(clusters) }
 }
 
 #[cfg(test)]
@@ -94,12 +94,12 @@ mod tests {
 
     #[test]
     fn only_a_node_of_the_named_cluster_may_start() {
-        let other = Named::Other(BTreeSet::from(["b".to_owned()]));
+        let other = SeedCluster::Other(BTreeSet::from(["b".to_owned()]));
         for is_expected in [false, true] {
-            assert_eq!(decide(&Named::Own, is_expected), Ok(()));
+            assert_eq!(decide(&SeedCluster::Own, is_expected), Ok(()));
             assert_eq!(decide(&other, is_expected), Err("--join names cluster b".into()));
         }
-        assert_eq!(decide(&Named::Silent, true), Ok(()), "a member restarts while the others are down");
-        decide(&Named::Silent, false).expect_err("it would run a cluster of its own");
+        assert_eq!(decide(&SeedCluster::Unreachable, true), Ok(()), "a member restarts while the others are down");
+        decide(&SeedCluster::Unreachable, false).expect_err("it would run a cluster of its own");
     }
 }

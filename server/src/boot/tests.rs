@@ -20,7 +20,7 @@ pub(crate) fn config() -> NodeConfig {
         log: LogConfig {
             journal_file_bytes: 1 << 20,
             journal_files_max: 4,
-            flush_bytes_max: 1 << 16,
+            commit_bytes_max: 1 << 16,
             disk_reserve_bytes: 0,
             ..LogConfig::default()
         },
@@ -28,7 +28,7 @@ pub(crate) fn config() -> NodeConfig {
         ip: std::net::IpAddr::from([127, 0, 0, 1]),
         tls: false,
         authenticate: false,
-        strangers: crate::security::Strangers::new(&[0; 32]),
+        fake_credentials: crate::security::FakeCredentials::new(&[0; 32]),
         rack: String::new(),
         join: Vec::new(),
         replace: None,
@@ -46,10 +46,10 @@ pub(crate) async fn core(rt: SimRt) -> Result<Rc<Core<SimRt>>, StartFailed> {
     let (config, shared) = (Arc::new(config()), Arc::new(Shared::new()));
     let (calls, called) = mailbox(crate::node::mesh::DEPTH);
     let identity = identity::establish(&rt, &config, 1, &mut None).await?;
-    let logs = open_homes(&rt, &config, identity, 1).await?;
+    let logs = open_log_dirs(&rt, &config, identity, 1).await?;
     let core = Core::new(rt, config, shared, identity, logs, vec![calls]);
-    core.answer_calls(called);
-    know(&core, None, false).await?;
+    core.serve_calls(called);
+    load_catalog(&core, None, false).await?;
     Ok(core)
 }
 

@@ -19,8 +19,8 @@ impl Catalog {
 
     /// Plans the addition and removal of ACLs.
     pub fn plan_acls(&self, request: &AlterAcls) -> Result<Plan, CatalogError> {
-        let asked = request.add.len() + request.remove.len();
-        if asked > ACLS_PER_CHANGE_MAX {
+        let requested = request.add.len() + request.remove.len();
+        if requested > ACLS_PER_CHANGE_MAX {
             return Err(CatalogError::BadAcl { why: "at most 500 ACLs can be changed per request" });
         }
         let read = |entries: &[AclEntry]| entries.iter().map(read).collect::<Result<BTreeSet<Acl>, _>>();
@@ -28,7 +28,7 @@ impl Catalog {
         add.retain(|acl| !self.acls.contains(acl));
         remove.retain(|acl| self.acls.contains(acl));
         if !add.is_empty() && self.acls.len() + add.len() > ACLS_MAX + remove.len() {
-            return Err(CatalogError::Full { what: "ACLs", there: self.acls.len(), max: ACLS_MAX });
+            return Err(CatalogError::Full { what: "ACLs", count: self.acls.len(), max: ACLS_MAX });
         }
         let gone = remove.iter().map(|acl| records::acl(acl, false));
         let records = gone.chain(add.iter().map(|acl| records::acl(acl, true))).collect();

@@ -2,7 +2,7 @@
 //!
 //! Reassignment is declarative. One record sets the target replicas (`wanted`), the group's leader changes the Raft membership to match (adding learners first), and a second record reports completion. Until then every current (`now`) or target replica keeps its log.
 
-use super::{Age, Catalog, CatalogError, Effect, FOUNDER, Home, Ids, META, Partition, Plan, Topic, placement, records};
+use super::{DiskGeneration, Catalog, CatalogError, Effect, FOUNDER, LogDirId, Ids, META, Partition, Plan, Topic, placement, records};
 use crate::keyed::Record;
 use millpond_runtime::{GroupId, NodeId};
 use millpond_wire::messages::{NodeLoad, Placement, RebalanceReply, ReplicaMove};
@@ -61,31 +61,31 @@ impl Replicas {
 
     /// Returns whether the current replicas equal the target replicas, ignoring order.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_converged(&self) -> bool {
         self.now.len() == self.wanted.len() && self.wanted.iter().all(|r| self.now.contains(r))
     }
 
     /// Sets new target replicas.
     ///
     /// A previous target may have become a voter without that being reported yet. It is added to `now`, so that it keeps its log until the next report.
-    fn want(&mut self, wanted: Vec<Replica>) {
+    fn set_target(&mut self, wanted: Vec<Replica>) {
         let before = std::mem::replace(&mut self.wanted, wanted);
-        let strange = |r: &Replica| !self.now.contains(r) && !self.wanted.contains(r);
-        let kept: Vec<Replica> = before.into_iter().filter(strange).collect();
+        let is_unlisted = |r: &Replica| !self.now.contains(r) && !self.wanted.contains(r);
+        let kept: Vec<Replica> = before.into_iter().filter(is_unlisted).collect();
         self.now.extend(kept);
     }
 
     /// Sets the target to these nodes, reusing target or current replicas and allocating new ones elsewhere.
-    fn want_on(&mut self, nodes: &[u64], ids: &mut Ids) {
+    fn set_target_nodes(&mut self, nodes: &[u64], ids: &mut Ids) {
         let wanted = nodes.iter().map(|node| {
-            let known = self.wanted.iter().find(|r| r.node == *node).copied().or_else(|| self.there(*node));
+            let known = self.wanted.iter().find(|r| r.node == *node).copied().or_else(|| self.current_on(*node));
             known.unwrap_or_else(|| ids.replica_on(*node))
         });
-        self.want(wanted.collect());
+        self.set_target(wanted.collect());
     }
 
     /// Returns the current replica on `node`. A node gets no second replica of a group until the first is removed, unless it is broken ([`Catalog::plan_rebuild`]).
-    fn there(&self, node: u64) -> Option<Replica> {
+    fn current_on(&self, node: u64) -> Option<Replica> {
         self.now.iter().find(|r| r.node == node).copied()
     }
 
@@ -129,11 +129,11 @@ impl NewReplicas {
 
 /// The way in which a node hosts a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lives {
+pub enum Hosting {
     /// The node does not host the partition.
     Elsewhere,
     /// The node holds the only copy, without Raft.
-    Alone,
+    Unreplicated,
     /// The node hosts the replica with this id.
     Replica(u64),
 }
@@ -141,11 +141,11 @@ pub enum Lives {
 impl Partition {
     /// Returns how `node` hosts this partition, currently or as a target.
     #[must_use]
-    pub fn lives_on(&self, node: u64) -> Lives {
+    pub fn hosting_on(&self, node: u64) -> Hosting {
         match &self.replicas {
-            None if node == FOUNDER => Lives::Alone,
-            None => Lives::Elsewhere,
-            Some(replicas) => replicas.on(node).map_or(Lives::Elsewhere, |replica| Lives::Replica(replica.id)),
+            None if node == FOUNDER => Hosting::Unreplicated,
+            None => Hosting::Elsewhere,
+            Some(replicas) => replicas.on(node).map_or(Hosting::Elsewhere, |replica| Hosting::Replica(replica.id)),
         }
     }
 
@@ -207,7 +207,7 @@ pub struct Node {
     pub state: NodeState,
     /// The latest disk generation that the node reported.
     #[serde(default)]
-    pub age: Age,
+    pub age: DiskGeneration,
     /// The node that replaces this one. A replaced node is removed automatically once it has no replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<u64>,
@@ -216,8 +216,8 @@ pub struct Node {
 impl Node {
     /// Returns the address of the core that serves a log directory.
     #[must_use]
-    pub fn at(&self, home: u32) -> Option<std::net::SocketAddr> {
-        let port = self.ports.get(home as usize % self.ports.len().max(1))?;
+    pub fn address_of(&self, log_dir: u32) -> Option<std::net::SocketAddr> {
+        let port = self.ports.get(log_dir as usize % self.ports.len().max(1))?;
         Some(std::net::SocketAddr::new(self.ip, *port))
     }
 }
@@ -231,9 +231,9 @@ impl Catalog {
 
     /// Returns the host and port advertised to clients for a log directory of a node.
     #[must_use]
-    pub fn place_of(&self, id: NodeId, home: Home) -> Option<(&str, u16)> {
+    pub fn advertised_address(&self, id: NodeId, log_dir: LogDirId) -> Option<(&str, u16)> {
         let node = self.nodes.get(&id.0)?;
-        let port = node.ports.get(usize::from(home.0) % node.ports.len().max(1))?;
+        let port = node.ports.get(usize::from(log_dir.0) % node.ports.len().max(1))?;
         Some((&node.host, *port))
     }
 
@@ -244,7 +244,7 @@ impl Catalog {
 
     /// Returns the number of log directories that all nodes have, or `own` if no node is registered. All replicas of a group use the same directory number.
     #[must_use]
-    pub fn homes(&self, own: u16) -> u16 {
+    pub fn log_dirs(&self, own: u16) -> u16 {
         self.nodes.values().map(|node| node.homes).min().unwrap_or(own).max(1)
     }
 
@@ -260,15 +260,15 @@ impl Catalog {
         &self.meta_first
     }
 
-    pub(super) fn check_replication(&self, name: &str, asked: u32) -> Result<usize, CatalogError> {
-        if asked == 0 {
+    pub(super) fn check_replication(&self, name: &str, requested: u32) -> Result<usize, CatalogError> {
+        if requested == 0 {
             return Ok(self.replication_default());
         }
         let nodes = self.nodes.values().filter(|n| n.state != NodeState::Leaving).count().max(1);
-        if asked > REPLICATION_MAX || asked as usize > nodes {
-            return Err(CatalogError::BadReplication { name: name.into(), asked, nodes });
+        if requested > REPLICATION_MAX || requested as usize > nodes {
+            return Err(CatalogError::BadReplication { name: name.into(), requested, nodes });
         }
-        Ok(asked as usize)
+        Ok(requested as usize)
     }
 
     /// Counts the target replicas and preferred leaders on each node.
@@ -304,7 +304,7 @@ impl Catalog {
         for Placement { partition, nodes } in placements {
             let refuse =
                 |why: String| Err(CatalogError::BadPlacement { name: name.into(), partition: *partition, nodes: nodes.clone(), why });
-            if let Some(why) = self.fault_of_nodes(nodes) {
+            if let Some(why) = self.assignment_error(nodes) {
                 return refuse(why);
             }
             if nodes.len() != replication {
@@ -325,13 +325,13 @@ impl Catalog {
     }
 
     /// Returns the reason why `nodes` is not a valid replica assignment, if any.
-    fn fault_of_nodes(&self, nodes: &[u64]) -> Option<String> {
+    fn assignment_error(&self, nodes: &[u64]) -> Option<String> {
         // A single node may not have registered itself yet.
-        let is_there = |node: &u64| self.is_in(*node) || (self.nodes.is_empty() && *node == FOUNDER);
+        let is_eligible = |node: &u64| self.can_host_replicas(*node) || (self.nodes.is_empty() && *node == FOUNDER);
         if nodes.is_empty() {
             return Some("it has no replicas".into());
         }
-        if let Some(node) = nodes.iter().find(|node| !is_there(node)) {
+        if let Some(node) = nodes.iter().find(|node| !is_eligible(node)) {
             return Some(format!("node {node} does not exist or is being decommissioned"));
         }
         let is_distinct = nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
@@ -341,7 +341,7 @@ impl Catalog {
 
     /// Allocates replicas for new partitions; `None` (unreplicated) if the founder is the only node.
     pub(super) fn new_replicas(&self, ids: &mut Ids, wanted: &NewReplicas) -> Vec<Option<Box<Replicas>>> {
-        if self.is_founder_alone() {
+        if self.has_only_founder() {
             return vec![None; wanted.partitions() as usize];
         }
         let mut begin = |nodes: Vec<u64>| {
@@ -361,50 +361,50 @@ impl Catalog {
     pub(super) fn replicate(&self, ids: &mut Ids, topic: &mut Topic, replication: usize) {
         let mut load = self.load();
         for partition in &mut topic.partitions {
-            if partition.replicas.is_none() && self.is_founder_alone() {
+            if partition.replicas.is_none() && self.has_only_founder() {
                 continue;
             }
             let replicas = partition.replicate(ids);
-            let kept: Vec<u64> = replicas.wanted.iter().map(|r| r.node).filter(|node| self.is_in(*node)).take(replication).collect();
-            replicas.want_on(&placement::spread(&mut load, &kept, replication), ids);
+            let kept: Vec<u64> = replicas.wanted.iter().map(|r| r.node).filter(|node| self.can_host_replicas(*node)).take(replication).collect();
+            replicas.set_target_nodes(&placement::spread(&mut load, &kept, replication), ids);
         }
     }
 
     /// Reassigns a partition to the given nodes. An empty list cancels a reassignment.
-    pub(super) fn put_on(&self, ids: &mut Ids, topic: &mut Topic, placement: &Placement) -> Result<(), CatalogError> {
+    pub(super) fn reassign(&self, ids: &mut Ids, topic: &mut Topic, placement: &Placement) -> Result<(), CatalogError> {
         let Placement { partition: number, nodes } = placement;
         let name = topic.name.clone();
         let refuse = |why: String| CatalogError::BadPlacement { name, partition: *number, nodes: nodes.clone(), why };
         let Some(partition) = topic.partitions.get_mut(*number as usize) else { return Err(refuse("there is no such partition".into())) };
-        if let Some(why) = self.fault_of_nodes(nodes).filter(|_| !nodes.is_empty()) {
+        if let Some(why) = self.assignment_error(nodes).filter(|_| !nodes.is_empty()) {
             return Err(refuse(why));
         }
-        if self.is_founder_alone() {
+        if self.has_only_founder() {
             // The partition stays unreplicated on the only node.
             return Ok(());
         }
         let replicas = partition.replicate(ids);
         if nodes.is_empty() {
-            replicas.want(replicas.now.clone());
+            replicas.set_target(replicas.now.clone());
         } else {
-            replicas.want_on(nodes, ids);
+            replicas.set_target_nodes(nodes, ids);
         }
         Ok(())
     }
 
     /// Returns whether the founder, which hosts the unreplicated partitions, is the only node.
-    fn is_founder_alone(&self) -> bool {
+    fn has_only_founder(&self) -> bool {
         self.nodes.keys().all(|id| *id == FOUNDER)
     }
 
     /// Whether this cluster has, or had, more nodes than its founder.
     #[must_use]
-    pub fn had_others(&self) -> bool {
+    pub fn was_ever_multi_node(&self) -> bool {
         !self.meta_first.is_empty()
     }
 
     /// Returns whether `node` is a cluster member that is not being decommissioned.
-    fn is_in(&self, node: u64) -> bool {
+    fn can_host_replicas(&self, node: u64) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
     }
 
@@ -418,10 +418,10 @@ impl Catalog {
                 let before = self.nodes.get(&id);
                 // The founder is unregistered only at its first start. Any other unknown node was removed.
                 if before.is_none() && (id != FOUNDER || !self.nodes.is_empty()) {
-                    return Err(CatalogError::TakenOut { node: id });
+                    return Err(CatalogError::NodeRemoved { node: id });
                 }
-                if let Some(known) = before.map(|n| n.age).filter(|known| !node.age.may_be(*known)) {
-                    return Err(CatalogError::OldDisk { node: id, age: node.age.count, known: known.count });
+                if let Some(known) = before.map(|n| n.age).filter(|known| !node.age.is_at_least(*known)) {
+                    return Err(CatalogError::StaleDisk { node: id, generation: node.age.count, known: known.count });
                 }
                 let meta = before.map_or(0, |n| n.meta);
                 // A restart returns a drained node to service.
@@ -440,7 +440,7 @@ impl Catalog {
             }
             None => {
                 if self.nodes.len() >= NODES_MAX {
-                    return Err(CatalogError::Full { what: "nodes", there: self.nodes.len(), max: NODES_MAX });
+                    return Err(CatalogError::Full { what: "nodes", count: self.nodes.len(), max: NODES_MAX });
                 }
                 if self.meta_first.is_empty() {
                     // The catalog becomes replicated with the second node.
@@ -466,8 +466,8 @@ impl Catalog {
     /// The new node takes over the replicas one for one, and the lost node is removed once it has none. A retry returns the same id.
     pub fn plan_replacement(&self, lost: u64, node: Node) -> Result<(u64, Plan), CatalogError> {
         let before = self.nodes.get(&lost).ok_or(CatalogError::UnknownNode { node: lost })?;
-        if let Some((id, is)) = before.replaced_by.and_then(|id| Some((id, self.nodes.get(&id)?)))
-            && (is.ip, is.port) == (node.ip, node.port)
+        if let Some((id, replacement)) = before.replaced_by.and_then(|id| Some((id, self.nodes.get(&id)?)))
+            && (replacement.ip, replacement.port) == (node.ip, node.port)
         {
             return Ok((id, Plan { records: Vec::new(), topic: None }));
         }
@@ -505,15 +505,15 @@ impl Catalog {
     }
 
     /// Plans the removal of a node that has no replicas left.
-    pub fn plan_node_gone(&self, id: u64) -> Result<Plan, CatalogError> {
+    pub fn plan_node_removal(&self, id: u64) -> Result<Plan, CatalogError> {
         self.nodes.get(&id).ok_or(CatalogError::UnknownNode { node: id })?;
-        let there = self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
-        let there = there.filter(|p| p.lives_on(id) != Lives::Elsewhere).count();
-        if there > 0 {
-            return Err(CatalogError::NodeInUse { node: id, replicas: there });
+        let hosted = self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
+        let hosted = hosted.filter(|p| p.hosting_on(id) != Hosting::Elsewhere).count();
+        if hosted > 0 {
+            return Err(CatalogError::NodeInUse { node: id, replicas: hosted });
         }
         let ids = Ids { epoch: self.ids.epoch + 1, ..self.ids };
-        Ok(Plan { records: vec![records::node_gone(id), records::ids(ids)], topic: None })
+        Ok(Plan { records: vec![records::node_tombstone(id), records::ids(ids)], topic: None })
     }
 
     /// Plans an update of the current replicas of the given groups.
@@ -530,14 +530,14 @@ impl Catalog {
             }
         }
         topics.retain(|name, topic| self.topics.get(name) != Some(topic));
-        self.changed(topics.into_values(), self.ids)
+        self.plan_topic_updates(topics.into_values(), self.ids)
     }
 
     /// Plans the rebuild of broken replicas: each is replaced by one with a new id on the same node.
     ///
     /// Skips groups whose other replicas are not a majority. They could neither add the new replica nor catch it up, and the old replica's remaining data may be needed.
     #[must_use = "a plan does nothing until its records are synced and applied"]
-    pub fn plan_renew(&self, broken: &[(GroupId, Replica)]) -> Plan {
+    pub fn plan_rebuild(&self, broken: &[(GroupId, Replica)]) -> Plan {
         let mut ids = self.ids;
         let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
         for (group, old) in broken {
@@ -548,15 +548,15 @@ impl Catalog {
             let Some(at) = replicas.wanted.iter().position(|r| r == old).filter(|_| 2 * others > replicas.now.len()) else { continue };
             let mut wanted = replicas.wanted.clone();
             wanted[at] = ids.replica_on(old.node);
-            replicas.want(wanted);
+            replicas.set_target(wanted);
         }
         topics.retain(|name, topic| self.topics.get(name) != Some(topic));
-        self.changed(topics.into_values(), ids)
+        self.plan_topic_updates(topics.into_values(), ids)
     }
 
     /// Returns whether a target replica is on a leaving or removed node. Such a reassignment may never finish and must be planned again.
     #[must_use]
-    pub fn wants_in_vain(&self) -> bool {
+    pub fn has_invalid_targets(&self) -> bool {
         let is_in = |r: &Replica| self.nodes.get(&r.node).is_some_and(|n| n.state != NodeState::Leaving);
         let partitions = self.topics.values().filter(|t| t.name != META).flat_map(|t| &t.partitions);
         partitions.filter_map(|p| p.replicas.as_ref()).any(|r| !r.wanted.iter().all(is_in))
@@ -575,9 +575,9 @@ impl Catalog {
         let possible = self.nodes.keys().filter(|id| is_in(**id)).count();
         for topic in self.topics.values().filter(|t| t.name != META) {
             let have = topic.partitions.iter().map(|p| p.replicas.as_ref().map_or(1, |r| r.wanted.len())).max().unwrap_or(1);
-            let asked = have.max(topic.reduced_from);
-            let asked = if topic.internal { self.replication_default().max(asked) } else { asked };
-            let want = asked.min(possible.max(1));
+            let requested = have.max(topic.reduced_from);
+            let requested = if topic.internal { self.replication_default().max(requested) } else { requested };
+            let want = requested.min(possible.max(1));
             let fine = |p: &Partition| match &p.replicas {
                 Some(r) => r.wanted.len() == want && r.wanted.iter().all(|r| is_in(r.node)),
                 None => want == 1 && is_in(FOUNDER),
@@ -585,14 +585,14 @@ impl Catalog {
             if !topic.partitions.iter().all(fine) {
                 let (mut ids, mut healed) = (self.ids, topic.clone());
                 self.replicate(&mut ids, &mut healed, want);
-                healed.reduced_from = if want < asked && !topic.internal { asked } else { 0 };
+                healed.reduced_from = if want < requested && !topic.internal { requested } else { 0 };
                 if healed != *topic {
-                    return self.changed([healed].into_iter(), ids);
+                    return self.plan_topic_updates([healed].into_iter(), ids);
                 }
             }
         }
         let replaced = self.nodes.iter().filter(|(_, node)| node.replaced_by.is_some() && node.state == NodeState::Leaving);
-        replaced.filter_map(|(id, _)| self.plan_node_gone(*id).ok()).next().unwrap_or(nothing)
+        replaced.filter_map(|(id, _)| self.plan_node_removal(*id).ok()).next().unwrap_or(nothing)
     }
 
     /// Plans moves that balance replicas and preferred leaders across the nodes.
@@ -607,9 +607,9 @@ impl Catalog {
                 let mut wanted = replicas.wanted.clone();
                 for at in 0..wanted.len() {
                     let nodes: Vec<u64> = wanted.iter().map(|r| r.node).collect();
-                    if let Some(to) = placement::better(&mut load, &nodes, at) {
+                    if let Some(to) = placement::better_node(&mut load, &nodes, at) {
                         reply.moves.push(ReplicaMove { topic: topic.name.clone(), partition: number as u32, from: nodes[at], to });
-                        wanted[at] = replicas.there(to).unwrap_or_else(|| ids.replica_on(to));
+                        wanted[at] = replicas.current_on(to).unwrap_or_else(|| ids.replica_on(to));
                     }
                 }
                 let nodes: Vec<u64> = wanted.iter().map(|r| r.node).collect();
@@ -617,7 +617,7 @@ impl Catalog {
                     wanted.swap(0, first);
                     reply.leaders += 1;
                 }
-                replicas.want(wanted);
+                replicas.set_target(wanted);
             }
         }
         topics.retain(|topic| self.topics.get(&topic.name) != Some(topic));
@@ -634,10 +634,10 @@ impl Catalog {
                 }
             })
             .collect();
-        (self.changed(topics.into_iter(), ids), reply)
+        (self.plan_topic_updates(topics.into_iter(), ids), reply)
     }
 
-    fn changed(&self, topics: impl Iterator<Item = Topic>, ids: Ids) -> Plan {
+    fn plan_topic_updates(&self, topics: impl Iterator<Item = Topic>, ids: Ids) -> Plan {
         let mut written: Vec<Record> = topics.map(|topic| records::topic(&topic)).collect();
         if !written.is_empty() {
             written.push(records::ids(Ids { epoch: ids.epoch + 1, ..ids }));
@@ -669,7 +669,7 @@ impl Catalog {
             && meta.partitions[0].replicas != replicas
         {
             meta.partitions[0].replicas = replicas;
-            effects.push(Effect::Create(meta.partitions[0].home, meta.partitions[0].group, meta.settings.clone()));
+            effects.push(Effect::Create(meta.partitions[0].log_dir, meta.partitions[0].group, meta.settings.clone()));
         }
         effects
     }

@@ -31,12 +31,12 @@ pub enum CatalogError {
         why: String,
     },
     /// The partition count is invalid.
-    #[error("topic {name} cannot have {asked} partitions: {why}")]
+    #[error("topic {name} cannot have {requested} partitions: {why}")]
     BadPartitions {
         /// The topic.
         name: String,
         /// The requested count.
-        asked: u32,
+        requested: u32,
         /// The reason.
         why: String,
     },
@@ -65,22 +65,22 @@ pub enum CatalogError {
         name: String,
     },
     /// A cluster-wide limit has been reached.
-    #[error("there are {there} {what}, and at most {max} are allowed")]
+    #[error("there are {count} {what}, and at most {max} are allowed")]
     Full {
         /// The kind of object that is limited.
         what: &'static str,
         /// The current count.
-        there: usize,
+        count: usize,
         /// The limit.
         max: usize,
     },
     /// The replication factor is invalid.
-    #[error("topic {name} cannot have {asked} replicas: {nodes} nodes are available")]
+    #[error("topic {name} cannot have {requested} replicas: {nodes} nodes are available")]
     BadReplication {
         /// The topic.
         name: String,
         /// The requested replication factor.
-        asked: u32,
+        requested: u32,
         /// The number of available nodes.
         nodes: usize,
     },
@@ -104,17 +104,17 @@ pub enum CatalogError {
     },
     /// A node that was removed from the cluster tried to register.
     #[error("node {node} was removed from this cluster")]
-    TakenOut {
+    NodeRemoved {
         /// Its id.
         node: u64,
     },
     /// A node started with a disk restored from an older copy.
-    #[error("the disk of node {node} is older than the cluster expects (disk generation {age}, last known {known})")]
-    OldDisk {
+    #[error("the disk of node {node} is older than the cluster expects (disk generation {generation}, last known {known})")]
+    StaleDisk {
         /// Its id.
         node: u64,
         /// The generation found on the disk.
-        age: u64,
+        generation: u64,
         /// The latest generation known to the cluster.
         known: u64,
     },
@@ -181,8 +181,8 @@ impl CatalogError {
             | Self::BadReplication { .. }
             | Self::BadPlacement { .. }
             | Self::UnknownNode { .. }
-            | Self::TakenOut { .. }
-            | Self::OldDisk { .. }
+            | Self::NodeRemoved { .. }
+            | Self::StaleDisk { .. }
             | Self::NodeInUse { .. }
             | Self::LastNode { .. }
             | Self::BadAcl { .. }
@@ -197,7 +197,7 @@ impl CatalogError {
         match self {
             Self::BadName { .. } | Self::Internal { .. } => Argument::Topic,
             Self::UnknownSetting { .. } | Self::BadSetting { .. } => Argument::Setting,
-            Self::BadPartitions { asked, .. } if *asked > PARTITIONS_PER_TOPIC_MAX => Argument::Limit,
+            Self::BadPartitions { requested: asked, .. } if *asked > PARTITIONS_PER_TOPIC_MAX => Argument::Limit,
             Self::BadPartitions { .. } => Argument::Partitions,
             Self::BadReplication { .. } => Argument::Replication,
             Self::BadPlacement { .. } => Argument::Placement,
@@ -206,8 +206,8 @@ impl CatalogError {
             | Self::UnknownTopic { .. }
             | Self::Outdated { .. }
             | Self::UnknownNode { .. }
-            | Self::TakenOut { .. }
-            | Self::OldDisk { .. }
+            | Self::NodeRemoved { .. }
+            | Self::StaleDisk { .. }
             | Self::NodeInUse { .. }
             | Self::LastNode { .. }
             | Self::BadAcl { .. }
@@ -242,8 +242,8 @@ impl CatalogError {
             Self::BadReplication { .. } => "lower the replication factor, or add nodes (millpond serve --join)".into(),
             Self::BadPlacement { .. } => "list only nodes that are in service, each once".into(),
             Self::UnknownNode { .. } => "list the nodes (millpond cluster status)".into(),
-            Self::TakenOut { .. } => "start it with an empty data directory and --join HOST:PORT to join again".into(),
-            Self::OldDisk { node, .. } => format!(
+            Self::NodeRemoved { .. } => "start it with an empty data directory and --join HOST:PORT to join again".into(),
+            Self::StaleDisk { node, .. } => format!(
                 "the disk may lack acknowledged writes: start the node with an empty data directory to join again, and remove node {node} (millpond node decommission {node})"
             ),
             Self::NodeInUse { .. } => "wait until they have moved (millpond node decommission)".into(),

@@ -12,7 +12,7 @@
 //! Invariants ([`Catalog::check`]): a group belongs to one partition; allocated ids are below the next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is read.
 
 mod acls;
-mod age;
+mod disk_generation;
 pub mod cluster;
 mod error;
 pub mod names;
@@ -25,10 +25,10 @@ mod tests;
 mod users;
 
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
-pub use age::{AGES_EVERY, Age};
-pub use cluster::{Lives, Node, NodeState, Replica, Replicas};
+pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
+pub use cluster::{Hosting, Node, NodeState, Replica, Replicas};
 pub use error::CatalogError;
-pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX, Quota, Whose};
+pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX, Quota, QuotaEntity};
 pub use settings::TopicSettings;
 pub use users::CREDENTIALS_MAX;
 
@@ -39,7 +39,7 @@ use crate::{
 use cluster::NewReplicas;
 use millpond_runtime::GroupId;
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic, Setting};
-use records::Said;
+use records::MetaRecord;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -67,7 +67,7 @@ const FIRST_GROUP: u64 = 16;
 ///
 /// Log directories are not tied to cores: the node opens all that exist and distributes them over its current cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Home(pub u16);
+pub struct LogDirId(pub u16);
 
 /// Placement of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub struct Partition {
     /// The group that holds the partition's log.
     pub group: GroupId,
     /// The log directory, which is the same on every node that hosts the partition.
-    pub home: Home,
+    pub log_dir: LogDirId,
     /// The replicas; `None` for an unreplicated log on the founder.
     pub replicas: Option<Box<Replicas>>,
 }
@@ -107,7 +107,7 @@ impl Topic {
 
     /// Returns whether the request with this idempotency token created the topic.
     #[must_use]
-    pub fn is_by(&self, attempt: u64) -> bool {
+    pub fn was_created_by(&self, attempt: u64) -> bool {
         attempt != 0 && self.attempt == attempt
     }
 }
@@ -152,13 +152,13 @@ impl Plan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Makes the local state of the group match its placement. A newly created group gets these settings.
-    Create(Home, GroupId, TopicSettings),
+    Create(LogDirId, GroupId, TopicSettings),
     /// Updates the group's settings.
-    Alter(Home, GroupId, TopicSettings),
+    Alter(LogDirId, GroupId, TopicSettings),
     /// Drops the group and its records, if it exists.
-    Drop(Home, GroupId),
+    Drop(LogDirId, GroupId),
     /// Sets the quota of an entity.
-    Quota(Whose, Quota),
+    Quota(QuotaEntity, Quota),
     /// The set of nodes or their addresses changed.
     Nodes,
 }
@@ -170,7 +170,7 @@ pub struct Catalog {
     /// Names of topics by their ids.
     names: BTreeMap<u64, String>,
     groups: BTreeMap<GroupId, (String, u32)>,
-    quotas: BTreeMap<Whose, Quota>,
+    quotas: BTreeMap<QuotaEntity, Quota>,
     users: BTreeMap<String, BTreeMap<Mechanism, Credential>>,
     acls: Acls,
     nodes: BTreeMap<u64, Node>,
@@ -191,7 +191,7 @@ impl Catalog {
     pub fn new() -> Self {
         let meta = Topic {
             topic_id: 1,
-            partitions: vec![Partition { group: META_GROUP, home: Home(0), replicas: None }],
+            partitions: vec![Partition { group: META_GROUP, log_dir: LogDirId(0), replicas: None }],
             ..Topic::new(META, true, Self::meta_settings())
         };
         Self {
@@ -250,21 +250,21 @@ impl Catalog {
     }
 
     /// Plans the creation of `__consumer_offsets` if it is missing, with one partition per log directory.
-    pub fn plan_bootstrap(&self, homes: u16) -> Plan {
+    pub fn plan_bootstrap(&self, log_dirs: u16) -> Plan {
         if self.topics.contains_key(OFFSETS) {
             return Plan { records: Vec::new(), topic: None };
         }
         let replication = self.replication_default();
-        let replicas = NewReplicas::Chosen { partitions: u32::from(homes.max(1)), replication };
-        self.planned_topic(Topic::new(OFFSETS, true, internal_settings()), &replicas, homes)
+        let replicas = NewReplicas::Chosen { partitions: u32::from(log_dirs.max(1)), replication };
+        self.planned_topic(Topic::new(OFFSETS, true, internal_settings()), &replicas, log_dirs)
     }
 
     /// Plans the creation of a topic spread over `log_dirs` log directories (at least 1).
-    pub fn plan_create(&self, request: &CreateTopic, homes: u16) -> Result<Plan, CatalogError> {
+    pub fn plan_create(&self, request: &CreateTopic, log_dirs: u16) -> Result<Plan, CatalogError> {
         names::check(&request.name)?;
-        if let Some(there) = self.topics.get(&request.name) {
-            if request.if_not_exists || there.is_by(request.attempt) {
-                return Ok(Plan { records: Vec::new(), topic: Some(there.clone()) });
+        if let Some(existing) = self.topics.get(&request.name) {
+            if request.if_not_exists || existing.was_created_by(request.attempt) {
+                return Ok(Plan { records: Vec::new(), topic: Some(existing.clone()) });
             }
             return Err(CatalogError::TopicExists { name: request.name.clone() });
         }
@@ -275,7 +275,7 @@ impl Catalog {
         let replicas = self.check_new(request)?;
         check_insync(&settings, replicas.replication())?;
         let topic = Topic { attempt: request.attempt, ..Topic::new(&request.name, false, settings) };
-        let mut plan = self.planned_topic(topic, &replicas, homes);
+        let mut plan = self.planned_topic(topic, &replicas, log_dirs);
         if request.dry_run {
             plan.records.clear();
         }
@@ -283,8 +283,8 @@ impl Catalog {
     }
 
     /// Plans a change of a topic's settings, partition count or replicas.
-    pub fn plan_alter(&self, request: &AlterTopic, homes: u16) -> Result<Plan, CatalogError> {
-        let mut topic = self.find_own(&request.name)?.clone();
+    pub fn plan_alter(&self, request: &AlterTopic, log_dirs: u16) -> Result<Plan, CatalogError> {
+        let mut topic = self.find_user_topic(&request.name)?.clone();
         topic.settings = topic.settings.with(pairs(&request.settings))?;
         let have = topic.partitions.len() as u32;
         let mut ids = self.ids;
@@ -292,7 +292,7 @@ impl Catalog {
         if request.partitions != 0 && request.partitions != have {
             if request.partitions < have {
                 let why = format!("it has {have}, and the partition count cannot be reduced");
-                return Err(CatalogError::BadPartitions { name: topic.name, asked: request.partitions, why });
+                return Err(CatalogError::BadPartitions { name: topic.name, requested: request.partitions, why });
             }
             let more = request.partitions - have;
             self.check_count(&topic.name, request.partitions, more as usize)?;
@@ -302,7 +302,7 @@ impl Catalog {
             } else {
                 self.check_assigned(&topic.name, &std::mem::take(&mut added), have..request.partitions, Some(replication))?
             };
-            topic.partitions.extend(self.new_partitions(&mut ids, &replicas, &topic.partitions, homes));
+            topic.partitions.extend(self.new_partitions(&mut ids, &replicas, &topic.partitions, log_dirs));
         }
         if request.replication != 0 {
             let replication = self.check_replication(&request.name, request.replication)?;
@@ -310,7 +310,7 @@ impl Catalog {
             self.replicate(&mut ids, &mut topic, replication);
         }
         for placement in moved.iter().chain(&added) {
-            self.put_on(&mut ids, &mut topic, placement)?;
+            self.reassign(&mut ids, &mut topic, placement)?;
         }
         if self.topics.get(&topic.name) == Some(&topic) {
             return Ok(Plan { records: Vec::new(), topic: Some(topic) });
@@ -333,13 +333,13 @@ impl Catalog {
         if request.if_exists && !self.topics.contains_key(&request.name) {
             return Ok(Plan { records: Vec::new(), topic: None });
         }
-        let topic = self.find_own(&request.name)?;
-        if request.topic_id.is_some_and(|meant| meant != topic.topic_id) {
+        let topic = self.find_user_topic(&request.name)?;
+        if request.topic_id.is_some_and(|expected| expected != topic.topic_id) {
             return Err(CatalogError::Outdated { name: request.name.clone() });
         }
         let epoch = self.ids.epoch + 1;
         let ids = Ids { epoch, deleted: epoch, ..self.ids };
-        Ok(Plan { records: vec![records::topic_gone(&topic.name), records::ids(ids)], topic: None })
+        Ok(Plan { records: vec![records::topic_tombstone(&topic.name), records::ids(ids)], topic: None })
     }
 
     /// Reserves `count` producer ids. They may be issued once the records are synced and applied. Ids left unused by a crash are never issued.
@@ -352,51 +352,51 @@ impl Catalog {
     /// Applies one record of `__meta`. A `None` value is a tombstone.
     pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Vec<Effect>, BadRecord> {
         match records::read(key, value)? {
-            Said::Topic(name, None) if name == META => Err(BadRecord::new(META, key, "the catalog topic cannot be deleted")),
-            Said::Topic(name, Some(topic)) => self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why)),
-            Said::Topic(name, None) => Ok(self.drop_topic(&name)),
-            Said::Quota(whose, quota) => {
+            MetaRecord::Topic(name, None) if name == META => Err(BadRecord::new(META, key, "the catalog topic cannot be deleted")),
+            MetaRecord::Topic(name, Some(topic)) => self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why)),
+            MetaRecord::Topic(name, None) => Ok(self.drop_topic(&name)),
+            MetaRecord::Quota(entity, quota) => {
                 let quota = quota.unwrap_or_default();
-                self.put_quota(&whose, quota);
-                Ok(vec![Effect::Quota(whose, quota)])
+                self.put_quota(&entity, quota);
+                Ok(vec![Effect::Quota(entity, quota)])
             }
-            Said::User(user, mechanism, credential) => {
+            MetaRecord::User(user, mechanism, credential) => {
                 self.put_credential(user, mechanism, credential);
                 Ok(Vec::new())
             }
-            Said::Acl(acl, is_there) => {
-                if is_there {
+            MetaRecord::Acl(acl, is_present) => {
+                if is_present {
                     self.acls.insert(acl);
                 } else {
                     self.acls.remove(&acl);
                 }
                 Ok(Vec::new())
             }
-            Said::Ids(ids) => {
+            MetaRecord::Ids(ids) => {
                 self.ids = ids;
                 Ok(Vec::new())
             }
-            Said::Node(id, node) => Ok(self.put_node(id, node)),
-            Said::MetaFirst(first) => Ok(self.put_meta_first(first)),
+            MetaRecord::Node(id, node) => Ok(self.put_node(id, node)),
+            MetaRecord::MetaFirst(first) => Ok(self.put_meta_first(first)),
         }
     }
 
     /// Returns the effects that make a log directory of `node` match the catalog. `existing` lists the groups that it contains.
     #[must_use]
-    pub fn reconcile(&self, node: u64, home: Home, there: &[GroupId]) -> Vec<Effect> {
+    pub fn reconcile(&self, node: u64, log_dir: LogDirId, existing: &[GroupId]) -> Vec<Effect> {
         let mut effects = Vec::new();
-        let known: BTreeSet<GroupId> = there.iter().copied().collect();
+        let known: BTreeSet<GroupId> = existing.iter().copied().collect();
         for topic in self.topics.values() {
-            for p in topic.partitions.iter().filter(|p| p.home == home && p.lives_on(node) != Lives::Elsewhere) {
+            for p in topic.partitions.iter().filter(|p| p.log_dir == log_dir && p.hosting_on(node) != Hosting::Elsewhere) {
                 if !known.contains(&p.group) || p.replicas.is_some() {
-                    effects.push(Effect::Create(home, p.group, topic.settings.clone()));
+                    effects.push(Effect::Create(log_dir, p.group, topic.settings.clone()));
                 }
                 if known.contains(&p.group) {
-                    effects.push(Effect::Alter(home, p.group, topic.settings.clone()));
+                    effects.push(Effect::Alter(log_dir, p.group, topic.settings.clone()));
                 }
             }
         }
-        effects.extend(known.into_iter().filter(|g| !self.belongs(node, *g, home)).map(|g| Effect::Drop(home, g)));
+        effects.extend(known.into_iter().filter(|g| !self.belongs(node, *g, log_dir)).map(|g| Effect::Drop(log_dir, g)));
         effects
     }
 
@@ -411,8 +411,8 @@ impl Catalog {
             for (number, p) in topic.partitions.iter().enumerate() {
                 partitions += 1;
                 assert!(p.group.0 < self.ids.group, "{name}-{number}: group {} was never allocated", p.group);
-                let filed = self.groups.get(&p.group).map(|(n, i)| (n.as_str(), *i as usize));
-                assert_eq!(filed, Some((name.as_str(), number)), "group {} belongs to one partition", p.group);
+                let indexed = self.groups.get(&p.group).map(|(n, i)| (n.as_str(), *i as usize));
+                assert_eq!(indexed, Some((name.as_str(), number)), "group {} belongs to one partition", p.group);
             }
         }
         assert_eq!(partitions, self.groups.len(), "no group of a deleted topic remains");
@@ -422,12 +422,12 @@ impl Catalog {
         self.acls.check();
     }
 
-    fn belongs(&self, node: u64, group: GroupId, home: Home) -> bool {
+    fn belongs(&self, node: u64, group: GroupId, log_dir: LogDirId) -> bool {
         let at = self.partition_of(group).map(|(topic, n)| &topic.partitions[n as usize]);
-        at.is_some_and(|p| p.home == home && p.lives_on(node) != Lives::Elsewhere)
+        at.is_some_and(|p| p.log_dir == log_dir && p.hosting_on(node) != Hosting::Elsewhere)
     }
 
-    fn find_own(&self, name: &str) -> Result<&Topic, CatalogError> {
+    fn find_user_topic(&self, name: &str) -> Result<&Topic, CatalogError> {
         match self.topics.get(name) {
             None => Err(CatalogError::UnknownTopic { name: names::shorten(name) }),
             Some(topic) if topic.internal => Err(CatalogError::Internal { name: topic.name.clone() }),
@@ -435,13 +435,13 @@ impl Catalog {
         }
     }
 
-    fn check_count(&self, name: &str, asked: u32, more: usize) -> Result<(), CatalogError> {
-        if asked > PARTITIONS_PER_TOPIC_MAX {
+    fn check_count(&self, name: &str, requested: u32, more: usize) -> Result<(), CatalogError> {
+        if requested > PARTITIONS_PER_TOPIC_MAX {
             let why = format!("at most {PARTITIONS_PER_TOPIC_MAX} are allowed");
-            return Err(CatalogError::BadPartitions { name: name.into(), asked, why });
+            return Err(CatalogError::BadPartitions { name: name.into(), requested, why });
         }
         if self.groups.len() + more > PARTITIONS_MAX {
-            return Err(CatalogError::Full { what: "partitions", there: self.groups.len(), max: PARTITIONS_MAX });
+            return Err(CatalogError::Full { what: "partitions", count: self.groups.len(), max: PARTITIONS_MAX });
         }
         Ok(())
     }
@@ -459,9 +459,9 @@ impl Catalog {
         Ok(NewReplicas::Chosen { partitions, replication: self.check_replication(name, request.replication)? })
     }
 
-    fn planned_topic(&self, topic: Topic, replicas: &NewReplicas, homes: u16) -> Plan {
+    fn planned_topic(&self, topic: Topic, replicas: &NewReplicas, log_dirs: u16) -> Plan {
         let mut ids = self.ids;
-        let partitions = self.new_partitions(&mut ids, replicas, &[], homes);
+        let partitions = self.new_partitions(&mut ids, replicas, &[], log_dirs);
         let topic = Topic { topic_id: ids.topic, partitions, ..topic };
         ids.topic += 1;
         ids.epoch += 1;
@@ -469,12 +469,12 @@ impl Catalog {
     }
 
     /// Allocates new partitions across `log_dirs` log directories.
-    fn new_partitions(&self, ids: &mut Ids, replicas: &NewReplicas, own: &[Partition], homes: u16) -> Vec<Partition> {
+    fn new_partitions(&self, ids: &mut Ids, replicas: &NewReplicas, own: &[Partition], log_dirs: u16) -> Vec<Partition> {
         let count = replicas.partitions();
-        let homes = usize::from(homes.max(1));
+        let log_dirs = usize::from(log_dirs.max(1));
         let count_of = |partitions: &mut dyn Iterator<Item = &Partition>| {
-            let mut counts = vec![0; homes];
-            partitions.filter_map(|p| counts.get_mut(usize::from(p.home.0)).map(|n| *n += 1)).for_each(drop);
+            let mut counts = vec![0; log_dirs];
+            partitions.filter_map(|p| counts.get_mut(usize::from(p.log_dir.0)).map(|n| *n += 1)).for_each(drop);
             counts
         };
         let load = count_of(&mut self.topics.values().flat_map(|t| &t.partitions));
@@ -483,7 +483,7 @@ impl Catalog {
         ids.group += u64::from(count);
         let placed = placement::place(count, &load, &own);
         let replicas = self.new_replicas(ids, replicas);
-        let partition = |((group, home), replicas)| Partition { group: GroupId(group), home, replicas };
+        let partition = |((group, log_dir), replicas)| Partition { group: GroupId(group), log_dir, replicas };
         (first..ids.group).zip(placed).zip(replicas).map(partition).collect()
     }
 
@@ -512,22 +512,22 @@ impl Catalog {
         if let Some(old) = &old {
             self.names.remove(&old.topic_id);
         }
-        let survives = |p: &Partition| topic.partitions.iter().any(|is| (is.group, is.home) == (p.group, p.home));
+        let survives = |p: &Partition| topic.partitions.iter().any(|is| (is.group, is.log_dir) == (p.group, p.log_dir));
         let mut effects = Vec::new();
         // Compaction may have removed the tombstone between two topics of the same name.
         for p in old.iter().flat_map(|t| &t.partitions).filter(|p| !survives(p)) {
             self.groups.remove(&p.group);
-            effects.push(Effect::Drop(p.home, p.group));
+            effects.push(Effect::Drop(p.log_dir, p.group));
         }
         for (number, p) in topic.partitions.iter().enumerate() {
             let known = self.groups.insert(p.group, (name.clone(), number as u32)).is_some();
             let changed = old.as_ref().is_none_or(|t| t.settings != topic.settings);
             let before = old.as_ref().and_then(|t| t.partitions.get(number));
             if !known || before.is_none_or(|before| before.replicas != p.replicas) {
-                effects.push(Effect::Create(p.home, p.group, topic.settings.clone()));
+                effects.push(Effect::Create(p.log_dir, p.group, topic.settings.clone()));
             }
             if known && changed {
-                effects.push(Effect::Alter(p.home, p.group, topic.settings.clone()));
+                effects.push(Effect::Alter(p.log_dir, p.group, topic.settings.clone()));
             }
         }
         self.names.insert(topic.topic_id, name.clone());
@@ -541,7 +541,7 @@ impl Catalog {
         for p in &topic.partitions {
             self.groups.remove(&p.group);
         }
-        topic.partitions.iter().map(|p| Effect::Drop(p.home, p.group)).collect()
+        topic.partitions.iter().map(|p| Effect::Drop(p.log_dir, p.group)).collect()
     }
 }
 

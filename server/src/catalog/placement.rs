@@ -1,6 +1,6 @@
 //! Placement of partitions and replicas. Pure and deterministic across nodes.
 
-use super::Home;
+use super::LogDirId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Assigns `count` new partitions of one topic to log directories.
@@ -9,22 +9,22 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// Both slices have one entry per log directory, at least one.
 #[must_use]
-pub fn place(count: u32, load: &[usize], own: &[usize]) -> Vec<Home> {
+pub fn place(count: u32, load: &[usize], own: &[usize]) -> Vec<LogDirId> {
     assert!(!load.is_empty() && load.len() == own.len(), "a node has at least one core, and both counts cover all of them");
     let (mut load, mut own) = (load.to_vec(), own.to_vec());
-    let mut homes = Vec::with_capacity(count as usize);
+    let mut log_dirs = Vec::with_capacity(count as usize);
     for _ in 0..count {
         let mut best = 0;
-        for home in 1..load.len() {
-            if (own[home], load[home]) < (own[best], load[best]) {
-                best = home;
+        for log_dir in 1..load.len() {
+            if (own[log_dir], load[log_dir]) < (own[best], load[best]) {
+                best = log_dir;
             }
         }
         own[best] += 1;
         load[best] += 1;
-        homes.push(Home(best as u16));
+        log_dirs.push(LogDirId(best as u16));
     }
-    homes
+    log_dirs
 }
 
 /// The current load of a node.
@@ -61,7 +61,7 @@ pub fn spread(nodes: &mut BTreeMap<u64, NodeLoad>, kept: &[u64], replication: us
 }
 
 /// Returns a node to which replica `at` should move, if that evens out the load without reducing rack diversity. Updates the loads in `nodes`.
-pub fn better(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) -> Option<u64> {
+pub fn better_node(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) -> Option<u64> {
     let from = nodes.get(&all[at])?.clone();
     let others = || all.iter().enumerate().filter(|(n, _)| *n != at).filter_map(|(_, node)| nodes.get(node));
     let shared = |rack: &str| others().filter(|load| load.rack == rack).count();

@@ -28,14 +28,14 @@ impl Quota {
 
 /// The entity that a quota applies to: a client id, a user, or both. At least one is set. An empty name denotes the default entity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Whose {
+pub struct QuotaEntity {
     /// The user, if the quota is per user.
     pub user: Option<String>,
     /// The client id. If `None`, all clients of the user share the quota.
     pub client: Option<String>,
 }
 
-impl Whose {
+impl QuotaEntity {
     /// Returns the entity for a client id, regardless of user.
     #[must_use]
     pub fn client(client: &str) -> Self {
@@ -43,7 +43,7 @@ impl Whose {
     }
 }
 
-impl From<&AlterQuota> for Whose {
+impl From<&AlterQuota> for QuotaEntity {
     fn from(request: &AlterQuota) -> Self {
         let of_all = request.user.is_some() && request.all_clients;
         Self { user: request.user.clone(), client: (!of_all).then(|| request.client_id.clone()) }
@@ -52,56 +52,56 @@ impl From<&AlterQuota> for Whose {
 
 /// Converts a quota to its wire representation.
 #[must_use]
-pub fn to_wire(whose: &Whose, quota: Quota) -> AlterQuota {
+pub fn to_wire(entity: &QuotaEntity, quota: Quota) -> AlterQuota {
     AlterQuota {
-        client_id: whose.client.clone().unwrap_or_default(),
+        client_id: entity.client.clone().unwrap_or_default(),
         produce_bytes_per_s: quota.produce_bytes_per_s,
         fetch_bytes_per_s: quota.fetch_bytes_per_s,
-        user: whose.user.clone(),
-        all_clients: whose.client.is_none(),
+        user: entity.user.clone(),
+        all_clients: entity.client.is_none(),
     }
 }
 
 impl Catalog {
     /// All quotas.
-    pub fn quotas(&self) -> impl Iterator<Item = (&Whose, Quota)> {
-        self.quotas.iter().map(|(whose, quota)| (whose, *quota))
+    pub fn quotas(&self) -> impl Iterator<Item = (&QuotaEntity, Quota)> {
+        self.quotas.iter().map(|(entity, quota)| (entity, *quota))
     }
 
     /// Returns the quota set for exactly this entity, or an unlimited one.
     #[must_use]
-    pub fn quota(&self, whose: &Whose) -> Quota {
-        self.quotas.get(whose).copied().unwrap_or_default()
+    pub fn quota(&self, entity: &QuotaEntity) -> Quota {
+        self.quotas.get(entity).copied().unwrap_or_default()
     }
 
     /// Plans setting or removing a quota.
     pub fn plan_quota(&self, request: &AlterQuota) -> Result<Plan, CatalogError> {
-        let whose = Whose::from(request);
+        let entity = QuotaEntity::from(request);
         if request.client_id.len() > CLIENT_ID_BYTES_MAX {
             return Err(CatalogError::BadClientId { len: request.client_id.len(), max: CLIENT_ID_BYTES_MAX });
         }
         // As in Kafka, a quota can be set before the user exists.
-        if let Some(user) = whose.user.as_ref().filter(|user| user.len() > USER_BYTES_MAX || user.chars().any(char::is_control)) {
+        if let Some(user) = entity.user.as_ref().filter(|user| user.len() > USER_BYTES_MAX || user.chars().any(char::is_control)) {
             let why = format!("a name has at most {USER_BYTES_MAX} bytes, and no control characters");
             return Err(CatalogError::BadUser { name: names::shorten(user), why });
         }
         let quota = Quota { produce_bytes_per_s: request.produce_bytes_per_s, fetch_bytes_per_s: request.fetch_bytes_per_s };
-        let there = self.quota(&whose);
-        if there == quota {
+        let current = self.quota(&entity);
+        if current == quota {
             return Ok(Plan { records: Vec::new(), topic: None });
         }
-        if there.is_unlimited() && self.quotas.len() >= QUOTAS_MAX {
-            return Err(CatalogError::Full { what: "quotas", there: self.quotas.len(), max: QUOTAS_MAX });
+        if current.is_unlimited() && self.quotas.len() >= QUOTAS_MAX {
+            return Err(CatalogError::Full { what: "quotas", count: self.quotas.len(), max: QUOTAS_MAX });
         }
-        Ok(Plan { records: vec![records::quota(&whose, quota)], topic: None })
+        Ok(Plan { records: vec![records::quota(&entity, quota)], topic: None })
     }
 
     /// Stores the quota of an entity, or removes it if it is unlimited.
-    pub(super) fn put_quota(&mut self, whose: &Whose, quota: Quota) {
+    pub(super) fn put_quota(&mut self, entity: &QuotaEntity, quota: Quota) {
         if quota.is_unlimited() {
-            self.quotas.remove(whose);
+            self.quotas.remove(entity);
         } else {
-            self.quotas.insert(whose.clone(), quota);
+            self.quotas.insert(entity.clone(), quota);
         }
     }
 }
@@ -111,8 +111,8 @@ mod tests {
     use super::*;
 
     fn request(user: Option<&str>, client: Option<&str>) -> AlterQuota {
-        let whose = Whose { user: user.map(Into::into), client: client.map(Into::into) };
-        to_wire(&whose, Quota { produce_bytes_per_s: 7, fetch_bytes_per_s: 0 })
+        let entity = QuotaEntity { user: user.map(Into::into), client: client.map(Into::into) };
+        to_wire(&entity, Quota { produce_bytes_per_s: 7, fetch_bytes_per_s: 0 })
     }
 
     fn apply(catalog: &mut Catalog, request: &AlterQuota) {
@@ -133,7 +133,7 @@ mod tests {
             .map(|(user, client)| request(user, client))
             .collect();
         for one in &all {
-            assert_eq!(to_wire(&Whose::from(one), Quota { produce_bytes_per_s: 7, fetch_bytes_per_s: 0 }), *one);
+            assert_eq!(to_wire(&QuotaEntity::from(one), Quota { produce_bytes_per_s: 7, fetch_bytes_per_s: 0 }), *one);
             apply(&mut catalog, one);
         }
         assert_eq!(catalog.quotas().count(), all.len());

@@ -25,7 +25,7 @@
 //!
 //! A record with an unknown version `v` is rejected.
 
-use super::{CatalogError, FOUNDER, Home, Ids, META, Node, Partition, Quota, Replica, Replicas, Topic, TopicSettings, Whose};
+use super::{CatalogError, FOUNDER, LogDirId, Ids, META, Node, Partition, Quota, Replica, Replicas, Topic, TopicSettings, QuotaEntity};
 use crate::{
     keyed::{BadRecord, Record},
     security::{
@@ -42,9 +42,9 @@ const VERSION: u32 = 1;
 
 /// A decoded `__meta` record.
 #[derive(Debug)]
-pub(super) enum Said {
+pub(super) enum MetaRecord {
     Topic(String, Option<Topic>),
-    Quota(Whose, Option<Quota>),
+    Quota(QuotaEntity, Option<Quota>),
     User(String, Mechanism, Option<Credential>),
     /// An ACL and whether it is present (`false` for a tombstone).
     Acl(Acl, bool),
@@ -139,7 +139,7 @@ pub(super) fn topic(topic: &Topic) -> Record {
         v: VERSION,
         topic_id: topic.topic_id,
         internal: topic.internal,
-        partitions: topic.partitions.iter().map(|p| (p.group.0, p.home.0)).collect(),
+        partitions: topic.partitions.iter().map(|p| (p.group.0, p.log_dir.0)).collect(),
         settings: topic.settings.overrides().map(|(n, v)| (n.to_owned(), v.to_owned())).collect(),
         replicas: if topic.partitions.iter().all(|p| p.replicas.is_none()) {
             Vec::new()
@@ -152,17 +152,17 @@ pub(super) fn topic(topic: &Topic) -> Record {
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
 }
 
-pub(super) fn topic_gone(name: &str) -> Record {
+pub(super) fn topic_tombstone(name: &str) -> Record {
     Record { key: topic_key(name), value: None }
 }
 
-pub(super) fn quota(whose: &Whose, quota: Quota) -> Record {
+pub(super) fn quota(entity: &QuotaEntity, quota: Quota) -> Record {
     let value = (!quota.is_unlimited()).then(|| {
         json(&QuotaValue { v: VERSION, produce_bytes_per_s: quota.produce_bytes_per_s, fetch_bytes_per_s: quota.fetch_bytes_per_s })
     });
-    let key = match whose {
-        Whose { user: None, client } => format!("quota/{}", client.as_deref().unwrap_or_default()),
-        Whose { user: Some(user), client } => {
+    let key = match entity {
+        QuotaEntity { user: None, client } => format!("quota/{}", client.as_deref().unwrap_or_default()),
+        QuotaEntity { user: Some(user), client } => {
             format!("user-quota/{}", serde_json::to_string(&(user, client)).expect("texts always serialise"))
         }
     };
@@ -177,11 +177,11 @@ pub(super) fn user(name: &str, mechanism: Mechanism, credential: Option<&Credent
     Record { key: format!("user/{}/{name}", mechanism.name()).into(), value }
 }
 
-pub(super) fn acl(acl: &Acl, is_there: bool) -> Record {
+pub(super) fn acl(acl: &Acl, is_present: bool) -> Record {
     let Acl { resource, name, pattern, principal, host, operation, permission } = acl;
     let key = [resource.name(), pattern.name(), name, principal, host, operation.name(), permission.name()];
     let key = serde_json::to_string(&key).expect("texts always serialise");
-    Record { key: format!("acl/{key}").into(), value: is_there.then(|| json(&AclValue { v: VERSION })) }
+    Record { key: format!("acl/{key}").into(), value: is_present.then(|| json(&AclValue { v: VERSION })) }
 }
 
 fn read_acl(key: &str) -> Option<Acl> {
@@ -215,7 +215,7 @@ fn read_user(mechanism: Mechanism, value: &UserValue) -> Result<Credential, Stri
         stored_key: bytes(&value.stored_key)?,
         server_key: bytes(&value.server_key)?,
     };
-    credential.fault(mechanism).map_or(Ok(credential), Err)
+    credential.validation_error(mechanism).map_or(Ok(credential), Err)
 }
 
 pub(super) fn ids(ids: Ids) -> Record {
@@ -228,7 +228,7 @@ pub(super) fn node(id: u64, node: &Node) -> Record {
     Record { key: format!("node/{id}").into(), value: Some(json(&NodeValue { v: VERSION, node: node.clone() })) }
 }
 
-pub(super) fn node_gone(id: u64) -> Record {
+pub(super) fn node_tombstone(id: u64) -> Record {
     Record { key: format!("node/{id}").into(), value: None }
 }
 
@@ -237,33 +237,33 @@ pub(super) fn meta_first(first: &[Replica]) -> Record {
 }
 
 /// Decodes one record.
-pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> {
+pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRecord> {
     let bad = |why: String| BadRecord::new(META, key, why);
     let text = std::str::from_utf8(key).map_err(|_| bad("the key is not valid UTF-8".into()))?;
     if let Some(name) = text.strip_prefix("topic/") {
         let topic = value.map(|v| read_topic(name, parse(key, v)?).map_err(|e| bad(e.to_string()))).transpose()?;
-        return Ok(Said::Topic(name.to_owned(), topic));
+        return Ok(MetaRecord::Topic(name.to_owned(), topic));
     }
-    let of_client = text.strip_prefix("quota/").map(|client| Ok(Whose::client(client)));
+    let of_client = text.strip_prefix("quota/").map(|client| Ok(QuotaEntity::client(client)));
     let of_user = |pair| {
         let (user, client) = serde_json::from_str(pair).map_err(|_| bad("invalid user quota key".into()))?;
-        Ok(Whose { user: Some(user), client })
+        Ok(QuotaEntity { user: Some(user), client })
     };
-    if let Some(whose) = of_client.or_else(|| text.strip_prefix("user-quota/").map(of_user)) {
+    if let Some(entity) = of_client.or_else(|| text.strip_prefix("user-quota/").map(of_user)) {
         let quota = value.map(|v| parse::<QuotaValue>(key, v)).transpose()?;
         let quota = quota.map(|q| Quota { produce_bytes_per_s: q.produce_bytes_per_s, fetch_bytes_per_s: q.fetch_bytes_per_s });
-        return Ok(Said::Quota(whose?, quota));
+        return Ok(MetaRecord::Quota(entity?, quota));
     }
     if let Some(rest) = text.strip_prefix("acl/") {
         let acl = read_acl(rest).ok_or_else(|| bad("invalid ACL key".into()))?;
-        let is_there = value.map(|v| parse::<AclValue>(key, v)).transpose()?.is_some();
-        return Ok(Said::Acl(acl, is_there));
+        let is_present = value.map(|v| parse::<AclValue>(key, v)).transpose()?.is_some();
+        return Ok(MetaRecord::Acl(acl, is_present));
     }
     if let Some(rest) = text.strip_prefix("user/") {
         let named = rest.split_once('/').and_then(|(mechanism, name)| Some((Mechanism::of_name(mechanism)?, name)));
         let (mechanism, name) = named.ok_or_else(|| bad("no such mechanism".into()))?;
         let credential = value.map(|v| read_user(mechanism, &parse(key, v)?).map_err(bad)).transpose()?;
-        return Ok(Said::User(name.to_owned(), mechanism, credential));
+        return Ok(MetaRecord::User(name.to_owned(), mechanism, credential));
     }
     if let Some(id) = text.strip_prefix("node/") {
         let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| bad("invalid node id".into()))?;
@@ -271,14 +271,14 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Said, BadRecord> 
         if node.as_ref().is_some_and(|node| node.ports.is_empty()) {
             return Err(bad("a node without ports".into()));
         }
-        return Ok(Said::Node(id, node));
+        return Ok(MetaRecord::Node(id, node));
     }
     match (text, value) {
         ("ids", Some(v)) => {
             let IdsValue { v: _, group, topic, producer, node, replica, epoch, deleted } = parse(key, v)?;
-            Ok(Said::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
+            Ok(MetaRecord::Ids(Ids { group, topic, producer, node, replica, epoch, deleted }))
         }
-        ("meta", Some(v)) => Ok(Said::MetaFirst(parse::<MetaValue>(key, v)?.first)),
+        ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
         ("ids", None) => Err(bad("unexpected tombstone".into())),
         _ => Err(bad("unknown key type".into())),
     }
@@ -294,9 +294,9 @@ fn read_topic(name: &str, value: TopicValue) -> Result<Topic, CatalogError> {
             .partitions
             .iter()
             .enumerate()
-            .map(|(n, &(group, home))| Partition {
+            .map(|(n, &(group, log_dir))| Partition {
                 group: GroupId(group),
-                home: Home(home),
+                log_dir: LogDirId(log_dir),
                 replicas: value.replicas.get(n).cloned().flatten().map(Box::new),
             })
             .collect(),

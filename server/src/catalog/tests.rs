@@ -28,7 +28,7 @@ fn apply(catalog: &mut Catalog, plan: &Plan) -> Vec<Effect> {
     effects
 }
 
-fn made(name: &str, partitions: u32, settings: &[(&str, &str)]) -> Catalog {
+fn with_topic(name: &str, partitions: u32, settings: &[(&str, &str)]) -> Catalog {
     let mut catalog = Catalog::new();
     let plan = catalog.plan_create(&create(name, partitions, settings), 2).expect("valid");
     apply(&mut catalog, &plan);
@@ -106,7 +106,7 @@ fn create_spreads_new_groups_over_all_log_dirs() {
     assert_eq!(effects.len(), 4);
     let topic = catalog.topic("a").expect("created");
     // Log directory 0 holds the catalog, so the first partition goes to directory 1.
-    assert_eq!(topic.partitions.iter().map(|p| p.home.0).collect::<Vec<_>>(), [1, 0, 1, 0]);
+    assert_eq!(topic.partitions.iter().map(|p| p.log_dir.0).collect::<Vec<_>>(), [1, 0, 1, 0]);
     assert_eq!(topic.partitions.iter().map(|p| p.group.0).collect::<Vec<_>>(), [16, 17, 18, 19]);
     assert_eq!(catalog.partition_of(GroupId(18)).map(|(t, n)| (t.name.as_str(), n)), Some(("a", 2)));
     assert_eq!(catalog.epoch(), 1);
@@ -117,11 +117,11 @@ fn names_follow_kafkas_rules() {
     for good in ["a", "a.b_c-D9", "...", &"x".repeat(249)] {
         names::check(good).expect("allowed");
     }
-    for (bad, says) in
+    for (bad, expected) in
         [("", "empty"), (".", "`..`"), ("..", "`..`"), ("a b", "' '"), ("a/b", "'/'"), ("ä", "'ä'"), (&"x".repeat(250), "250 bytes")]
     {
         let error = names::check(bad).expect_err("refused");
-        assert!(error.to_string().contains(says), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
@@ -146,7 +146,7 @@ fn setting_errors_name_the_valid_values() {
 
 #[test]
 fn duplicate_create_fails_unless_if_not_exists() {
-    let catalog = made("a", 1, &[]);
+    let catalog = with_topic("a", 1, &[]);
     assert_eq!(catalog.plan_create(&create("a", 1, &[]), 2), Err(CatalogError::TopicExists { name: "a".into() }));
     let again = CreateTopic { if_not_exists: true, ..create("a", 3, &[]) };
     let plan = catalog.plan_create(&again, 2).expect("fine");
@@ -174,14 +174,14 @@ fn create_is_idempotent_per_attempt() {
     assert!(catalog.plan_create(&attempt(7), 2).is_ok(), "it is the same topic");
     let plan = catalog.plan_create(&CreateTopic { name: "b".into(), ..attempt(0) }, 2).expect("valid");
     apply(&mut catalog, &plan);
-    let nobodys = CreateTopic { name: "b".into(), ..attempt(0) };
-    assert!(catalog.plan_create(&nobodys, 2).is_err(), "0 means no attempt token");
+    let without_token = CreateTopic { name: "b".into(), ..attempt(0) };
+    assert!(catalog.plan_create(&without_token, 2).is_err(), "0 means no attempt token");
 }
 
 /// A delayed request neither recreates a topic deleted in the meantime nor deletes one created in the meantime.
 #[test]
 fn requests_based_on_stale_metadata_are_rejected() {
-    let mut catalog = made("a", 1, &[]);
+    let mut catalog = with_topic("a", 1, &[]);
     let (first, as_of) = (catalog.topic("a").expect("there").topic_id, catalog.epoch());
     let late = CreateTopic { if_not_exists: true, as_of, ..create("a", 1, &[]) };
     let late_delete = DeleteTopic { topic_id: Some(first), ..delete("a") };
@@ -190,8 +190,8 @@ fn requests_based_on_stale_metadata_are_rejected() {
     apply(&mut catalog, &plan);
     let outdated = Err(CatalogError::Outdated { name: "a".into() });
     assert_eq!(catalog.plan_create(&late, 2), outdated);
-    let anew = CreateTopic { as_of: catalog.epoch(), ..create("a", 1, &[]) };
-    let plan = catalog.plan_create(&anew, 2).expect("nothing was deleted since");
+    let fresh = CreateTopic { as_of: catalog.epoch(), ..create("a", 1, &[]) };
+    let plan = catalog.plan_create(&fresh, 2).expect("nothing was deleted since");
     apply(&mut catalog, &plan);
     assert_eq!(catalog.plan_delete(&late_delete), outdated);
     assert_eq!(catalog.plan_delete(&DeleteTopic { topic_id: Some(0), ..delete("a") }), outdated, "the client expected no such topic");
@@ -200,7 +200,7 @@ fn requests_based_on_stale_metadata_are_rejected() {
 
 #[test]
 fn altering_grows_and_sets_and_never_shrinks() {
-    let mut catalog = made("a", 2, &[("retention.ms", "1000")]);
+    let mut catalog = with_topic("a", 2, &[("retention.ms", "1000")]);
     let before = catalog.topic("a").expect("there").clone();
     let plan = catalog.plan_alter(&alter("a", 5, &[("retention.ms", ""), ("segment.ms", "5000")]), 2).expect("valid");
     let effects = apply(&mut catalog, &plan);
@@ -219,10 +219,10 @@ fn altering_grows_and_sets_and_never_shrinks() {
 
 #[test]
 fn ids_are_never_reused() {
-    let mut catalog = made("a", 2, &[]);
+    let mut catalog = with_topic("a", 2, &[]);
     let old = catalog.topic("a").expect("there").clone();
     let plan = catalog.plan_delete(&delete("a")).expect("there");
-    assert_eq!(apply(&mut catalog, &plan), [Effect::Drop(Home(1), GroupId(16)), Effect::Drop(Home(0), GroupId(17))]);
+    assert_eq!(apply(&mut catalog, &plan), [Effect::Drop(LogDirId(1), GroupId(16)), Effect::Drop(LogDirId(0), GroupId(17))]);
     let plan = catalog.plan_create(&create("a", 2, &[]), 2).expect("valid");
     apply(&mut catalog, &plan);
     let new = catalog.topic("a").expect("there");
@@ -236,12 +236,12 @@ fn ids_are_never_reused() {
 
 #[test]
 fn reconcile_completes_changes_interrupted_by_crash() {
-    let mut catalog = made("a", 2, &[]);
+    let mut catalog = with_topic("a", 2, &[]);
     let plan = catalog.plan_bootstrap(2);
     apply(&mut catalog, &plan);
     assert!(!catalog.plan_bootstrap(2).changes());
     // Log directory 1 should have 16 (a-0) and 18 (offsets-0). It missed the creation of 18 and the drop of 99.
-    let effects = catalog.reconcile(FOUNDER, Home(1), &[GroupId(16), GroupId(99)]);
+    let effects = catalog.reconcile(FOUNDER, LogDirId(1), &[GroupId(16), GroupId(99)]);
     let short: Vec<_> = effects
         .iter()
         .map(|e| match e {
@@ -252,7 +252,7 @@ fn reconcile_completes_changes_interrupted_by_crash() {
         })
         .collect();
     assert_eq!(short, [("create", 18), ("alter", 16), ("drop", 99)]);
-    assert!(catalog.reconcile(FOUNDER, Home(0), &[META_GROUP, GroupId(17), GroupId(19)]).iter().all(|e| !matches!(e, Effect::Drop(..))));
+    assert!(catalog.reconcile(FOUNDER, LogDirId(0), &[META_GROUP, GroupId(17), GroupId(19)]).iter().all(|e| !matches!(e, Effect::Drop(..))));
 }
 
 fn node(port: u16) -> Node {
@@ -266,7 +266,7 @@ fn node(port: u16) -> Node {
         meta: 0,
         state: NodeState::In,
         replaced_by: None,
-        age: Age::default(),
+        age: DiskGeneration::default(),
     }
 }
 
@@ -324,22 +324,22 @@ fn broken_replica_is_rebuilt_only_if_others_form_majority() {
     let replicas = |catalog: &Catalog, topic: &str| *partition(catalog, topic).replicas.expect("it has some");
     let (group, before) = (partition(&catalog, "t").group, replicas(&catalog, "t"));
     let old = before.wanted[1];
-    let plan = catalog.plan_renew(&[(group, old), (META_GROUP, Replica { id: 1, node: 1 }), (GroupId(999), old)]);
+    let plan = catalog.plan_rebuild(&[(group, old), (META_GROUP, Replica { id: 1, node: 1 }), (GroupId(999), old)]);
     apply(&mut catalog, &plan);
     let after = replicas(&catalog, "t");
     let new = after.wanted[1];
     assert!(new.node == old.node && new.id > old.id, "{after:?}");
     assert!(before.wanted.iter().zip(&after.wanted).all(|(b, a)| b == a || *b == old) && after.now == before.now, "{after:?}");
-    assert_eq!(partition(&catalog, "t").lives_on(old.node), Lives::Replica(new.id), "the node hosts the new replica");
+    assert_eq!(partition(&catalog, "t").hosting_on(old.node), Hosting::Replica(new.id), "the node hosts the new replica");
     // A late duplicate report is a no-op.
-    assert!(!catalog.plan_renew(&[(group, old)]).changes());
+    assert!(!catalog.plan_rebuild(&[(group, old)]).changes());
     // After the rebuild, the new replica can be rebuilt in turn.
     let plan = catalog.plan_moved(&[(group, after.wanted.clone())]);
     apply(&mut catalog, &plan);
-    assert!(replicas(&catalog, "t").is_settled() && catalog.plan_renew(&[(group, new)]).changes());
+    assert!(replicas(&catalog, "t").is_converged() && catalog.plan_rebuild(&[(group, new)]).changes());
     // One of two replicas is not a majority and could not add a member.
     let lone = (partition(&catalog, "two").group, replicas(&catalog, "two").wanted[0]);
-    assert!(!catalog.plan_renew(&[lone]).changes());
+    assert!(!catalog.plan_rebuild(&[lone]).changes());
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn lost_node_is_replaced_and_removed_once_empty() {
     assert_eq!(catalog.plan_replacement(2, node(8888)).expect("it is known").0, 5);
     assert!(matches!(catalog.plan_replacement(9, node(8888)), Err(CatalogError::UnknownNode { node: 9 })));
     // The catalog still lists replicas on the lost node.
-    assert!(!catalog.plan_heal().changes() || catalog.plan_node_gone(2).is_err());
+    assert!(!catalog.plan_heal().changes() || catalog.plan_node_removal(2).is_err());
     heal(&mut catalog);
     assert_eq!(catalog.nodes().map(|(id, _)| id).collect::<Vec<_>>(), [1, 3, 4]);
     assert_eq!(wanted(&catalog, "t"), expected);
@@ -387,7 +387,7 @@ fn decommission(catalog: &mut Catalog, id: u64) {
     let plan = catalog.plan_node_state(id, NodeState::Leaving).expect("known");
     apply(catalog, &plan);
     heal(catalog);
-    let plan = catalog.plan_node_gone(id).expect("the node has no replicas");
+    let plan = catalog.plan_node_removal(id).expect("the node has no replicas");
     apply(catalog, &plan);
 }
 
@@ -413,7 +413,7 @@ fn replication_factor_is_restored_when_nodes_join() {
 fn removed_founder_cannot_register_again() {
     let mut catalog = cluster(3);
     decommission(&mut catalog, FOUNDER);
-    assert!(matches!(catalog.plan_node(Some(FOUNDER), node(7400)), Err(CatalogError::TakenOut { node: FOUNDER })));
+    assert!(matches!(catalog.plan_node(Some(FOUNDER), node(7400)), Err(CatalogError::NodeRemoved { node: FOUNDER })));
 }
 
 /// If the target changes during a reassignment, a former target may already be a voter and keeps its log until the membership is reported. Planning must not wait for the reassignment, because its target node may be lost.
@@ -427,27 +427,27 @@ fn superseded_reassignment_drops_no_log() {
     let first = replicas(&catalog);
     let mut seen = first.now.clone();
     for _ in 0..2 {
-        assert!(!catalog.wants_in_vain());
+        assert!(!catalog.has_invalid_targets());
         let node = replicas(&catalog).wanted.last().expect("three").node;
         let plan = catalog.plan_node_state(node, NodeState::Leaving).expect("known");
         apply(&mut catalog, &plan);
-        assert!(catalog.wants_in_vain());
-        while catalog.wants_in_vain() {
+        assert!(catalog.has_invalid_targets());
+        while catalog.has_invalid_targets() {
             let plan = catalog.plan_heal();
             assert!(plan.changes());
             apply(&mut catalog, &plan);
         }
-        let is = replicas(&catalog);
-        assert!(!is.is_settled() && is.wanted.iter().all(|r| r.node != node));
-        seen.extend(is.wanted.iter().filter(|r| !seen.contains(r)).copied().collect::<Vec<_>>());
+        let current = replicas(&catalog);
+        assert!(!current.is_converged() && current.wanted.iter().all(|r| r.node != node));
+        seen.extend(current.wanted.iter().filter(|r| !seen.contains(r)).copied().collect::<Vec<_>>());
         for replica in &seen {
-            assert_eq!(is.on(replica.node), Some(*replica), "it keeps its log: {is:?}");
+            assert_eq!(current.on(replica.node), Some(*replica), "it keeps its log: {current:?}");
         }
     }
     let group = catalog.topic("t").expect("created").partitions[0].group;
     let plan = catalog.plan_moved(&[(group, replicas(&catalog).wanted)]);
     apply(&mut catalog, &plan);
-    assert!(replicas(&catalog).is_settled());
+    assert!(replicas(&catalog).is_converged());
 }
 
 /// A node cannot get a second replica of a group until the first is removed, which happens only after all target replicas have joined.
@@ -494,14 +494,14 @@ fn reassignment_moves_only_the_requested_partitions() {
     apply(&mut catalog, &plan);
     assert_eq!(wanted(&catalog, "t"), [before[0].clone(), to.to_vec()]);
     let replicas = |catalog: &Catalog| catalog.topic("t").expect("created").partitions[1].replicas.clone().expect("it has some");
-    let is = replicas(&catalog);
-    assert!(!is.is_settled() && is.wanted[1] == is.now[0], "a retained node keeps its replica id: {is:?}");
+    let current = replicas(&catalog);
+    assert!(!current.is_converged() && current.wanted[1] == current.now[0], "a retained node keeps its replica id: {current:?}");
     // A retry is a no-op. After a cancellation, joining replicas keep their logs until the membership is reported.
     assert!(!catalog.plan_alter(&put(1, &to), 1).expect("valid").changes());
     let plan = catalog.plan_alter(&put(1, &[]), 1).expect("valid");
     apply(&mut catalog, &plan);
     assert_eq!(wanted(&catalog, "t"), before);
-    assert!(is.wanted.iter().all(|replica| replicas(&catalog).on(replica.node) == Some(*replica)));
+    assert!(current.wanted.iter().all(|replica| replicas(&catalog).on(replica.node) == Some(*replica)));
     for (partition, nodes) in [(2, &[1][..]), (0, &[9]), (0, &[1, 1])] {
         assert!(matches!(catalog.plan_alter(&put(partition, nodes), 1), Err(CatalogError::BadPlacement { .. })), "{nodes:?}");
     }
@@ -522,7 +522,7 @@ fn returning_node_to_service_cancels_replacement() {
 
 #[test]
 fn invalid_records_are_rejected() {
-    let mut catalog = made("a", 1, &[]);
+    let mut catalog = with_topic("a", 1, &[]);
     let before = catalog.clone();
     for (key, value) in [
         ("topic/b", Some(r#"{"v":2}"#)),
@@ -543,7 +543,7 @@ fn invalid_records_are_rejected() {
 
 #[test]
 fn placement_is_even_and_fills_the_emptiest() {
-    let of = |homes: Vec<Home>| homes.iter().map(|h| h.0).collect::<Vec<_>>();
+    let of = |log_dirs: Vec<LogDirId>| log_dirs.iter().map(|h| h.0).collect::<Vec<_>>();
     assert_eq!(of(placement::place(4, &[9, 0, 0], &[0, 0, 0])), [1, 2, 0, 1]);
     assert_eq!(of(placement::place(2, &[0, 0], &[3, 1])), [1, 1]);
 }
@@ -619,7 +619,7 @@ proptest! {
         let compacted = written.iter().enumerate().filter(|(i, r)| last[&r.key[..]] == *i && r.value.is_some());
         prop_assert_eq!(&replay(compacted.map(|(_, r)| r)), &catalog);
 
-        for home in (0..3).map(Home) {
+        for home in (0..3).map(LogDirId) {
             let there: Vec<GroupId> = groups.keys().filter(|(h, _)| *h == home).map(|(_, g)| *g).collect();
             for effect in catalog.reconcile(FOUNDER, home, &there) {
                 match effect {

@@ -33,19 +33,19 @@ impl Catalog {
         if name.is_empty() || name.len() > USER_BYTES_MAX || name.chars().any(char::is_control) {
             return Err(bad(format!("a name has 1 to {USER_BYTES_MAX} bytes, and no control characters")));
         }
-        let there = self.users.get(name);
+        let existing = self.users.get(name);
         let mut records = Vec::new();
         let mut named = BTreeSet::new();
         for number in &request.forget {
             let mechanism = mechanism(*number).ok_or_else(|| bad(format!("there is no mechanism {number}")))?;
-            let is_there = there.is_some_and(|kept| kept.contains_key(&mechanism));
-            if !is_there && !request.again {
+            let exists = existing.is_some_and(|kept| kept.contains_key(&mechanism));
+            if !exists && !request.again {
                 return Err(CatalogError::UnknownUser { name: names::shorten(name), mechanism: mechanism.name() });
             }
             if !named.insert(mechanism) {
                 return Err(bad(format!("{} is named twice", mechanism.name())));
             }
-            if is_there {
+            if exists {
                 records.push(records::user(name, mechanism, None));
             }
         }
@@ -57,7 +57,7 @@ impl Catalog {
                 return Err(bad(format!("{} is named twice", mechanism.name())));
             }
             let credential = Credential { salt, iterations, stored_key, server_key };
-            if let Some(fault) = credential.fault(mechanism) {
+            if let Some(fault) = credential.validation_error(mechanism) {
                 return Err(bad(fault));
             }
             more += usize::from(self.credential(name, mechanism).is_none());
@@ -65,7 +65,7 @@ impl Catalog {
         }
         let all: usize = self.users.values().map(BTreeMap::len).sum();
         if more > 0 && all + more > CREDENTIALS_MAX {
-            return Err(CatalogError::Full { what: "credentials of users", there: all, max: CREDENTIALS_MAX });
+            return Err(CatalogError::Full { what: "credentials of users", count: all, max: CREDENTIALS_MAX });
         }
         Ok(Plan { records, topic: None })
     }
@@ -95,7 +95,7 @@ fn mechanism(number: u32) -> Option<Mechanism> {
 mod tests {
     use super::*;
 
-    fn kept(mechanism: Mechanism, byte: u8) -> UserCredential {
+    fn wire_credential(mechanism: Mechanism, byte: u8) -> UserCredential {
         let key = vec![byte; mechanism.key_bytes()];
         let mechanism = mechanism.number() as u32;
         UserCredential { mechanism, iterations: 4_096, salt: vec![byte; 9], stored_key: key.clone(), server_key: key }
@@ -117,11 +117,11 @@ mod tests {
     fn users_are_created_updated_and_deleted() {
         let mut catalog = Catalog::new();
         let (short, long) = (Mechanism::ScramSha256, Mechanism::ScramSha512);
-        apply(&mut catalog, &alter("a/b=c,d", vec![kept(short, 0x0f), kept(long, 0xf0)], &[]));
+        apply(&mut catalog, &alter("a/b=c,d", vec![wire_credential(short, 0x0f), wire_credential(long, 0xf0)], &[]));
         let stored = |catalog: &Catalog, mechanism| catalog.credential("a/b=c,d", mechanism).map(|c| c.stored_key.clone());
         assert_eq!((stored(&catalog, short), stored(&catalog, long)), (Some(vec![0x0f; 32]), Some(vec![0xf0; 64])));
         assert_eq!(catalog.credential("a", short), None);
-        apply(&mut catalog, &alter("a/b=c,d", vec![kept(short, 7)], &[2]));
+        apply(&mut catalog, &alter("a/b=c,d", vec![wire_credential(short, 7)], &[2]));
         assert_eq!((stored(&catalog, short), stored(&catalog, long)), (Some(vec![7; 32]), None));
         apply(&mut catalog, &alter("a/b=c,d", vec![], &[1]));
         let gone = alter("a/b=c,d", vec![], &[1]);
@@ -135,7 +135,7 @@ mod tests {
     fn invalid_users_are_rejected() {
         let catalog = Catalog::new();
         let refuse = |request: &AlterUser| catalog.plan_user(request).expect_err("refused").to_string();
-        let good = kept(Mechanism::ScramSha256, 1);
+        let good = wire_credential(Mechanism::ScramSha256, 1);
         let long = "x".repeat(USER_BYTES_MAX + 1);
         for name in ["", "a\nb", "\0", &long] {
             assert!(refuse(&alter(name, vec![good.clone()], &[])).contains("1 to 255 bytes"));
@@ -143,7 +143,7 @@ mod tests {
         assert!(refuse(&alter("u", vec![], &[1])).contains("no user u with a password for SCRAM-SHA-256"));
         assert!(refuse(&alter("u", vec![], &[9])).contains("no mechanism 9"));
         assert!(refuse(&alter("u", vec![good.clone(), good.clone()], &[])).contains("named twice"));
-        for (wrong, says) in [
+        for (wrong, expected) in [
             (UserCredential { iterations: 4_095, ..good.clone() }, "iterations"),
             (UserCredential { iterations: 16_385, ..good.clone() }, "iterations"),
             (UserCredential { salt: vec![], ..good.clone() }, "salt"),
@@ -154,7 +154,7 @@ mod tests {
             (UserCredential { mechanism: 300, ..good.clone() }, "no mechanism 300"),
         ] {
             let refused = refuse(&alter("u", vec![wrong], &[]));
-            assert!(refused.contains(says), "{refused}");
+            assert!(refused.contains(expected), "{refused}");
         }
     }
 

@@ -21,15 +21,15 @@ use std::{
 };
 
 /// The common name and file name of a CA. CAs with the same name are distinguished by their keys.
-struct Kind {
+struct CaKind {
     name: &'static str,
     file: &'static str,
     /// The command that creates this CA.
     command: &'static str,
 }
 
-const NODES: Kind = Kind { name: "Millpond cluster authority", file: "ca", command: "millpond certificate authority" };
-const CLIENTS: Kind = Kind { name: "Millpond client authority", file: "clients", command: "millpond certificate authority --clients" };
+const NODES: CaKind = CaKind { name: "Millpond cluster authority", file: "ca", command: "millpond certificate authority" };
+const CLIENTS: CaKind = CaKind { name: "Millpond client authority", file: "clients", command: "millpond certificate authority --clients" };
 
 /// Create certificates for TLS: authorities, nodes and clients
 #[derive(Subcommand)]
@@ -114,7 +114,7 @@ impl Authority {
         let mut params = kind.params();
         valid_for(&mut params, self.days)?;
         let cert = params.self_signed(&key).map_err(|e| failed("sign the authority", &e))?;
-        let (cert_at, key_at) = put(&self.out, kind.file, &cert.pem(), &key)?;
+        let (cert_at, key_at) = write_pair(&self.out, kind.file, &cert.pem(), &key)?;
         let text = format!("wrote CA certificate {} and its private key {}: keep the key secret", cert_at.display(), key_at.display());
         out.either(&json!({ "certificate": cert_at, "key": key_at }), text)
     }
@@ -147,7 +147,7 @@ impl Client {
     }
 }
 
-impl Kind {
+impl CaKind {
     /// Returns the CA's certificate parameters, which also identify it as an issuer.
     fn params(&self) -> CertificateParams {
         let mut params = CertificateParams::default();
@@ -181,7 +181,7 @@ impl Kind {
         valid_for(&mut params, days)?;
         let key = new_key()?;
         let cert = params.signed_by(&key, &Issuer::new(self.params(), signer)).map_err(|e| failed("sign the certificate", &e))?;
-        let (cert_at, key_at) = put(out.unwrap_or(ca), name, &cert.pem(), &key)?;
+        let (cert_at, key_at) = write_pair(out.unwrap_or(ca), name, &cert.pem(), &key)?;
         Ok((cert_at, key_at, ca.join(format!("{}.pem", self.file))))
     }
 }
@@ -207,7 +207,7 @@ fn valid_for(params: &mut CertificateParams, days: i64) -> Result {
 }
 
 /// Writes a certificate and its key, which only the owner can read. Never overwrites a file.
-fn put(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(PathBuf, PathBuf)> {
+fn write_pair(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(PathBuf, PathBuf)> {
     fs::create_dir_all(dir).map_err(|e| Fail::io(format_args!("create {}", dir.display()), &e))?;
     // Replace characters that are unsafe in file names.
     let name = name.replace(['/', ':', '*'], "_");

@@ -6,7 +6,7 @@ use super::{
     out::Out,
     remote::Remote,
     show::Format,
-    source::{Reading, Source, Transactions},
+    source::{ReadSpec, Source, Transactions},
     units::{POSITIONS, Point},
 };
 use clap::Args;
@@ -68,7 +68,7 @@ impl Consume {
         let mut source = match &self.group {
             Some(group) => Source::join(&remote, group, &self.topics, self.from_beginning, self.until_end, self.of).await?,
             None if self.until_end => {
-                let what = Reading { topics: &self.topics, partitions: &self.partition, from: begin, to: Position::Latest, of: self.of };
+                let what = ReadSpec { topics: &self.topics, partitions: &self.partition, from: begin, to: Position::Latest, transactions: self.of };
                 Source::replay(&remote, &what, false).await?
             }
             None => Source::live(&remote, &self.topics, &self.partition, begin, self.of).await?,

@@ -18,7 +18,7 @@ use tokio::{
 /// Distance between the ports of consecutive nodes.
 const SPACING: u16 = 100;
 /// Offset of a node's HTTP port from its client port.
-const HTTP: u16 = 80;
+const HTTP_PORT_OFFSET: u16 = 80;
 /// Maximum time for a node to start serving.
 const START_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum time for a node to stop before it is killed.
@@ -85,7 +85,7 @@ impl DevCluster {
             stop(&mut nodes).await;
             return Err(failed);
         }
-        tell(&nodes, out)?;
+        print_nodes(&nodes, out)?;
         out.flush()?;
         tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
         stop(&mut nodes).await;
@@ -119,7 +119,7 @@ impl DevCluster {
 
     fn spawn(&self, n: u16) -> Result<Node> {
         let at = self.address(n)?;
-        let http = SocketAddr::new(at.ip(), at.port() + HTTP);
+        let http = SocketAddr::new(at.ip(), at.port() + HTTP_PORT_OFFSET);
         let mut args: Vec<String> = ["serve", "--json", "--no-pin"].map(str::to_owned).to_vec();
         let mut add = |name: &str, value: String| args.extend([name.to_owned(), value]);
         add("--listen", at.to_string());
@@ -153,8 +153,8 @@ async fn ready(node: &mut Node, n: usize) -> Result {
     }
     let Some(stdout) = node.child.stdout.take() else { return Ok(()) };
     let mut lines = BufReader::new(stdout).lines();
-    let said = tokio::time::timeout(START_WITHIN, lines.next_line()).await;
-    let line = said.ok().and_then(std::result::Result::ok).flatten().unwrap_or_default();
+    let first_line = tokio::time::timeout(START_WITHIN, lines.next_line()).await;
+    let line = first_line.ok().and_then(std::result::Result::ok).flatten().unwrap_or_default();
     let Ok(ready) = serde_json::from_str(&line) else {
         // The last log line holds the reason for the exit.
         let log = std::fs::read_to_string(&node.log).unwrap_or_default();
@@ -168,7 +168,7 @@ async fn ready(node: &mut Node, n: usize) -> Result {
     Ok(())
 }
 
-fn tell(nodes: &[Node], out: &mut Out) -> Result {
+fn print_nodes(nodes: &[Node], out: &mut Out) -> Result {
     let ready = || nodes.iter().filter_map(|node| node.ready.as_ref());
     let cluster = ready().next().map_or_else(String::new, |ready| ready.cluster_id.clone());
     if out.json {
@@ -197,7 +197,7 @@ async fn stop(nodes: &mut [Node]) {
     for node in &*nodes {
         if node.child.id().is_some() {
             // The process may have exited in the meantime.
-            let _ = millpond_bench::sys::ask_to_stop(node.pid);
+            let _ = millpond_bench::sys::terminate(node.pid);
         }
     }
     for node in nodes {

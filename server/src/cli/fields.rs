@@ -30,31 +30,31 @@ impl Fields {
     /// Extracts the fields from one line. Fails if a requested field is missing.
     pub(super) fn find(&self, line: &[u8]) -> Result<Found, String> {
         let mut json = serde_json::Deserializer::from_slice(line);
-        let (key, time) = Look(self).deserialize(&mut json).map_err(|e| e.to_string())?;
+        let (key, time) = FieldVisitor(self).deserialize(&mut json).map_err(|e| e.to_string())?;
         json.end().map_err(|e| e.to_string())?;
         Ok(Found { key: key.flatten(), time_ms: time })
     }
 }
 
-struct Look<'a>(&'a Fields);
+struct FieldVisitor<'a>(&'a Fields);
 
-type Seen = (Option<Option<Vec<u8>>>, Option<i64>);
+type Extracted = (Option<Option<Vec<u8>>>, Option<i64>);
 
-impl<'de> DeserializeSeed<'de> for Look<'_> {
-    type Value = Seen;
-    fn deserialize<D: Deserializer<'de>>(self, d: D) -> Result<Seen, D::Error> {
+impl<'de> DeserializeSeed<'de> for FieldVisitor<'_> {
+    type Value = Extracted;
+    fn deserialize<D: Deserializer<'de>>(self, d: D) -> Result<Extracted, D::Error> {
         d.deserialize_map(self)
     }
 }
 
-impl<'de> Visitor<'de> for Look<'_> {
-    type Value = Seen;
+impl<'de> Visitor<'de> for FieldVisitor<'_> {
+    type Value = Extracted;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Seen, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Extracted, A::Error> {
         let Fields { key: want_key, time: want_time } = self.0;
         let (mut key, mut time) = (None, None);
         while let Some(name) = map.next_key::<std::borrow::Cow<'_, str>>()? {

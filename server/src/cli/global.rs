@@ -65,10 +65,10 @@ fn takes(path: &str, option: &str) -> bool {
 /// Gives each subcommand the shared options that it takes, so that its help shows no others.
 pub(super) fn distribute(command: Command) -> Command {
     let shared: Vec<Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
-    below(command, "", &shared)
+    add_to_subcommands(command, "", &shared)
 }
 
-fn below(mut command: Command, path: &str, shared: &[Arg]) -> Command {
+fn add_to_subcommands(mut command: Command, path: &str, shared: &[Arg]) -> Command {
     let names: Vec<String> = command.get_subcommands().map(|c| c.get_name().to_owned()).collect();
     for name in names {
         let path = if path.is_empty() { name.clone() } else { format!("{path} {name}") };
@@ -82,7 +82,7 @@ fn below(mut command: Command, path: &str, shared: &[Arg]) -> Command {
                 "json" | "quiet" => arg.clone().hide(true),
                 _ => refused(arg),
             });
-            below(subcommand.args(given), &path, shared)
+            add_to_subcommands(subcommand.args(given), &path, shared)
         });
     }
     command

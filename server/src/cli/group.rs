@@ -86,12 +86,12 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
         return Ok(());
     }
     let rows: Vec<Vec<String>> =
-        groups.into_iter().map(|g| vec![g.group, g.state, g.members.to_string(), sort(&g.sort, &g.classic)]).collect();
+        groups.into_iter().map(|g| vec![g.group, g.state, g.members.to_string(), group_type(&g.sort, &g.classic)]).collect();
     out.table(&["GROUP", "STATE", "MEMBERS", "TYPE"], &rows)
 }
 
 /// Formats the group type, such as `consumer` or `classic (connect)`.
-fn sort(sort: &str, classic: &str) -> String {
+fn group_type(sort: &str, classic: &str) -> String {
     if classic.is_empty() { sort.to_owned() } else { format!("classic ({classic})") }
 }
 
@@ -100,9 +100,9 @@ fn lag(p: &GroupPosition) -> u64 {
 }
 
 fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
-    let total: u64 = group.positions.iter().map(lag).sum();
+    let total: u64 = group.offsets.iter().map(lag).sum();
     let members = group.members.len();
-    let sort = Some(sort(&group.sort, &group.classic)).filter(|sort| !sort.is_empty()).map(|sort| format!(", {sort}")).unwrap_or_default();
+    let sort = Some(group_type(&group.sort, &group.classic)).filter(|sort| !sort.is_empty()).map(|sort| format!(", {sort}")).unwrap_or_default();
     out.line(format!("{}: {}{sort}, {members} member(s), lag {}", printable_name(&group.group), group.state, thousands(total)))?;
     if !group.members.is_empty() {
         out.line("")?;
@@ -110,13 +110,13 @@ fn describe(group: &DescribeGroupReply, out: &mut Out) -> Result {
         let rows: Vec<Vec<String>> = group.members.iter().map(row).collect();
         out.table(&["MEMBER", "CLIENT", "HOST", "PARTITIONS"], &rows)?;
     }
-    if !group.positions.is_empty() {
+    if !group.offsets.is_empty() {
         out.line("")?;
         let row = |p: &GroupPosition| {
             let at = p.position.clone().unwrap_or_default();
             vec![at.topic, at.partition.to_string(), at.offset.to_string(), p.end_offset.to_string(), lag(p).to_string()]
         };
-        let rows: Vec<Vec<String>> = group.positions.iter().map(row).collect();
+        let rows: Vec<Vec<String>> = group.offsets.iter().map(row).collect();
         out.table(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"], &rows)?;
     }
     Ok(())
@@ -161,6 +161,6 @@ fn to_json(group: &DescribeGroupReply) -> Value {
         "classic": group.classic,
         "type": group.sort,
         "members": group.members.iter().map(member).collect::<Vec<_>>(),
-        "positions": group.positions.iter().map(position).collect::<Vec<_>>(),
+        "positions": group.offsets.iter().map(position).collect::<Vec<_>>(),
     })
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 /// Poll interval while waiting for problems to clear.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of partitions listed in a message.
 const NAMED_MAX: usize = 10;
 
@@ -66,24 +66,24 @@ fn each(topics: &[TopicPartitions]) -> impl Iterator<Item = (String, u32)> + '_ 
 }
 
 /// Describes the problems, one sentence per kind. `persisted` is the duration suffix, such as ` for 10s`.
-pub(super) fn describe(problems: &BTreeSet<Problem>, cluster: &DescribeClusterReply, lasting: &str) -> Vec<String> {
+pub(super) fn describe(problems: &BTreeSet<Problem>, cluster: &DescribeClusterReply, persisted: &str) -> Vec<String> {
     let (mut lines, mut leaderless, mut behind) = (Vec::new(), Vec::new(), Vec::new());
     for problem in problems {
         match problem {
             Problem::DiskFull { node } => lines.push(full_disk(*node, cluster)),
-            Problem::NodeDown { node } => lines.push(format!("node {node} has not answered{lasting}")),
+            Problem::NodeDown { node } => lines.push(format!("node {node} has not answered{persisted}")),
             Problem::NodesMissing { wanted } => {
-                lines.push(format!("the cluster has {} node(s), not {wanted}{lasting}", cluster.nodes.len()))
+                lines.push(format!("the cluster has {} node(s), not {wanted}{persisted}", cluster.nodes.len()))
             }
             Problem::NoLeader { topic, partition } => leaderless.push(format!("{topic}-{partition}")),
             Problem::UnderReplicated { topic, partition } => behind.push(format!("{topic}-{partition}")),
         }
     }
     if !leaderless.is_empty() {
-        lines.push(format!("{} partition(s) without a leader{lasting}: {}", leaderless.len(), named(&leaderless)));
+        lines.push(format!("{} partition(s) without a leader{persisted}: {}", leaderless.len(), named(&leaderless)));
     }
     if !behind.is_empty() {
-        lines.push(format!("{} partition(s) with a replica that is missing or behind{lasting}: {}", behind.len(), named(&behind)));
+        lines.push(format!("{} partition(s) with a replica that is missing or behind{persisted}: {}", behind.len(), named(&behind)));
     }
     lines
 }
@@ -129,14 +129,14 @@ impl Health {
         let remote = connect(global, until).await?;
         let mut cluster = remote.describe_cluster().await?;
         let mut now = self.problems(&cluster);
-        let mut lasting = now.clone();
+        let mut persisted = now.clone();
         while !now.is_empty() && !has_full_disk(&now) && Instant::now() < until {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             cluster = remote.describe_cluster().await?;
             now = self.problems(&cluster);
-            lasting = &lasting & &now;
+            persisted = &persisted & &now;
         }
-        let (found, time) = reported(now, lasting, self.wait);
+        let (found, time) = reported(now, persisted, self.wait);
         let lines = describe(&found, &cluster, &time);
         let json = super::cluster::to_json(&cluster, &lines);
         if lines.is_empty() {
@@ -158,21 +158,21 @@ impl Health {
 /// Returns the problems to report and their duration as text. `now` holds the current problems, and `persisted` those seen in every poll.
 ///
 /// A full disk suppresses other problems, since it explains them. If no single problem persisted, the current ones are reported, because the cluster was never healthy.
-fn reported(now: BTreeSet<Problem>, lasting: BTreeSet<Problem>, wait: Duration) -> (BTreeSet<Problem>, String) {
+fn reported(now: BTreeSet<Problem>, persisted: BTreeSet<Problem>, wait: Duration) -> (BTreeSet<Problem>, String) {
     if has_full_disk(&now) {
         return (now.into_iter().filter(|problem| matches!(problem, Problem::DiskFull { .. })).collect(), String::new());
     }
-    if lasting.is_empty() || wait.is_zero() {
+    if persisted.is_empty() || wait.is_zero() {
         return (now, String::new());
     }
-    (lasting, format!(" for {}", humantime::format_duration(wait)))
+    (persisted, format!(" for {}", humantime::format_duration(wait)))
 }
 
 /// Connects, and waits for a server that is starting.
 async fn connect(global: &Global, until: Instant) -> Result<Remote> {
     loop {
         match Remote::connect(global).await {
-            Err(fail) if fail.exit == Exit::Unreachable && Instant::now() < until => tokio::time::sleep(LOOK_EVERY).await,
+            Err(fail) if fail.exit == Exit::Unreachable && Instant::now() < until => tokio::time::sleep(POLL_INTERVAL).await,
             connected => return connected,
         }
     }

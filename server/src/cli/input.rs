@@ -16,18 +16,18 @@ use tokio::sync::mpsc;
 /// Longest line, in bytes: the largest batch that any topic accepts.
 pub(super) const LINE_BYTES_MAX: usize = millpond_runtime::limits::BATCH_BYTES_LIMIT;
 /// Maximum number of chunks read ahead, each of about [`CHUNK_BYTES`].
-const PIECES_AHEAD: usize = 8;
+const READAHEAD_CHUNKS: usize = 8;
 /// Target size of a chunk of lines, in bytes.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A chunk of concatenated lines without line terminators.
 #[derive(Debug, Default)]
-pub(super) struct Piece {
+pub(super) struct Chunk {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Piece {
+impl Chunk {
     pub(super) fn lines(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end])
@@ -41,7 +41,7 @@ pub(super) struct Input {
     /// The file's size on disk, if known.
     pub(super) bytes_total: Option<u64>,
     bytes_read: Arc<AtomicU64>,
-    pieces: mpsc::Receiver<io::Result<Piece>>,
+    chunks: mpsc::Receiver<io::Result<Chunk>>,
 }
 
 impl Input {
@@ -59,19 +59,19 @@ impl Input {
         let name = path.map_or_else(|| "standard input".into(), |p| p.display().to_string());
         let bytes_read = Arc::new(AtomicU64::new(0));
         let counted = Counted { source, count: Arc::clone(&bytes_read) };
-        let (send, pieces) = mpsc::channel(PIECES_AHEAD);
+        let (send, chunks) = mpsc::channel(READAHEAD_CHUNKS);
         thread::Builder::new().name("input".into()).spawn(move || {
             if let Err(e) = read_all(counted, &send) {
                 // Sending fails only if the receiver is gone.
                 let _ = send.blocking_send(Err(e));
             }
         })?;
-        Ok(Self { name, bytes_total, bytes_read, pieces })
+        Ok(Self { name, bytes_total, bytes_read, chunks })
     }
 
     /// The next lines; `None` at the end.
-    pub(super) async fn next(&mut self) -> io::Result<Option<Piece>> {
-        self.pieces.recv().await.transpose()
+    pub(super) async fn next(&mut self) -> io::Result<Option<Chunk>> {
+        self.chunks.recv().await.transpose()
     }
 
     /// Number of bytes read so far, before decompression.
@@ -93,7 +93,7 @@ impl Read for Counted {
     }
 }
 
-fn read_all(source: Counted, send: &mpsc::Sender<io::Result<Piece>>) -> io::Result<()> {
+fn read_all(source: Counted, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Result<()> {
     const ZSTD: [u8; 4] = 0xfd2f_b528_u32.to_le_bytes();
     const GZIP: [u8; 3] = [0x1f, 0x8b, 8];
     let mut source = BufReader::with_capacity(1 << 20, source);
@@ -108,14 +108,14 @@ fn read_all(source: Counted, send: &mpsc::Sender<io::Result<Piece>>) -> io::Resu
     read_lines(source, send)
 }
 
-fn read_lines(mut source: BufReader<impl Read>, send: &mpsc::Sender<io::Result<Piece>>) -> io::Result<()> {
+fn read_lines(mut source: BufReader<impl Read>, send: &mpsc::Sender<io::Result<Chunk>>) -> io::Result<()> {
     let mut number = 0u64;
     loop {
-        let mut piece = Piece { bytes: Vec::with_capacity(PIECE_BYTES + 4096), ends: Vec::new() };
+        let mut chunk = Chunk { bytes: Vec::with_capacity(CHUNK_BYTES + 4096), ends: Vec::new() };
         let mut ended = false;
-        while piece.bytes.len() < PIECE_BYTES {
-            let start = piece.bytes.len();
-            let n = (&mut source).take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut piece.bytes)?;
+        while chunk.bytes.len() < CHUNK_BYTES {
+            let start = chunk.bytes.len();
+            let n = (&mut source).take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut chunk.bytes)?;
             number += 1;
             if n == 0 {
                 ended = true;
@@ -125,19 +125,19 @@ fn read_lines(mut source: BufReader<impl Read>, send: &mpsc::Sender<io::Result<P
                 let why = format!("line {number} is longer than {LINE_BYTES_MAX} bytes");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
-            if piece.bytes.ends_with(b"\n") {
-                piece.bytes.pop();
-                if piece.bytes.len() > start && piece.bytes.ends_with(b"\r") {
-                    piece.bytes.pop();
+            if chunk.bytes.ends_with(b"\n") {
+                chunk.bytes.pop();
+                if chunk.bytes.len() > start && chunk.bytes.ends_with(b"\r") {
+                    chunk.bytes.pop();
                 }
             }
-            piece.ends.push(piece.bytes.len());
+            chunk.ends.push(chunk.bytes.len());
             if source.buffer().is_empty() {
                 // The next read may block on interactive input, so send the lines read so far.
                 break;
             }
         }
-        if !piece.ends.is_empty() && send.blocking_send(Ok(piece)).is_err() {
+        if !chunk.ends.is_empty() && send.blocking_send(Ok(chunk)).is_err() {
             return Ok(());
         }
         if ended {

@@ -4,7 +4,7 @@ use super::{
     fail::{Fail, Result},
     out::Out,
 };
-use crate::boot::{age, identity};
+use crate::boot::{disk_generation, identity};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -37,23 +37,23 @@ impl Inspect {
     pub(super) fn run(self, out: &mut Out) -> Result {
         let mut files = Vec::new();
         for path in &self.paths {
-            gather(path, &mut files)?;
+            collect_files(path, &mut files)?;
         }
         let mut damaged = 0;
         for path in &files {
             let bytes = fs::read(path).map_err(|e| reading(path, &e))?;
-            let told = describe(path, &bytes, self.entries);
-            let hurt = told.lines().any(|line| line.trim_start().starts_with(DAMAGED));
-            damaged += u64::from(hurt);
+            let report = describe(path, &bytes, self.entries);
+            let is_corrupt = report.lines().any(|line| line.trim_start().starts_with(DAMAGED));
+            damaged += u64::from(is_corrupt);
             if out.json {
-                let lines: Vec<_> = told.lines().collect();
-                out.value(&json!({ "file": path, "bytes": bytes.len(), "damaged": hurt, "lines": lines }))?;
+                let lines: Vec<_> = report.lines().collect();
+                out.value(&json!({ "file": path, "bytes": bytes.len(), "damaged": is_corrupt, "lines": lines }))?;
                 continue;
             }
             if files.len() > 1 {
                 out.line(format!("{}:", path.display()))?;
             }
-            out.bytes(told.as_bytes())?;
+            out.bytes(report.as_bytes())?;
         }
         out.flush()?;
         if damaged > 0 {
@@ -69,7 +69,7 @@ fn reading(path: &Path, error: &std::io::Error) -> Fail {
 }
 
 /// Collects all files at or below a path, sorted by name.
-fn gather(path: &Path, files: &mut Vec<PathBuf>) -> Result {
+fn collect_files(path: &Path, files: &mut Vec<PathBuf>) -> Result {
     if !path.is_dir() {
         files.push(path.to_owned());
         return Ok(());
@@ -77,23 +77,23 @@ fn gather(path: &Path, files: &mut Vec<PathBuf>) -> Result {
     let entries = fs::read_dir(path).and_then(|entries| entries.map(|e| Ok(e?.path())).collect::<Result<Vec<_>, std::io::Error>>());
     let mut entries = entries.map_err(|e| reading(path, &e))?;
     entries.sort();
-    entries.iter().try_for_each(|entry| gather(entry, files))
+    entries.iter().try_for_each(|entry| collect_files(entry, files))
 }
 
 fn describe(path: &Path, bytes: &[u8], entries: bool) -> String {
-    if identity::is_it(bytes) {
+    if identity::has_magic(bytes) {
         return match identity::decode(bytes) {
             Ok(node) => format!(
                 "node {:016x} of cluster {:016x}, {} {}\n",
                 node.node_id,
                 node.cluster_id,
-                node.homes,
-                if node.homes == 1 { "log directory" } else { "log directories" }
+                node.log_dirs,
+                if node.log_dirs == 1 { "log directory" } else { "log directories" }
             ),
             Err(why) => format!("{DAMAGED} at byte 0: {why}\n"),
         };
     }
-    if age::is_it(bytes) {
+    if disk_generation::has_magic(bytes) {
         return "disk generation of the node: see docs/format.md\n".into();
     }
     if path.file_name().is_some_and(|name| name == ".probe") {

@@ -32,7 +32,7 @@ mod input;
 mod inspect;
 mod node;
 mod out;
-mod pace;
+mod rate_limiter;
 mod password;
 mod produce;
 mod progress;
@@ -113,11 +113,11 @@ fn command() -> clap::Command {
 pub fn main() -> ExitCode {
     let matches = match command().try_get_matches() {
         Ok(matches) => matches,
-        Err(e) => return refused(&e),
+        Err(e) => return report_clap_error(&e),
     };
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
-        Err(e) => return refused(&e),
+        Err(e) => return report_clap_error(&e),
     };
     let json = cli.global.json;
     match run(cli) {
@@ -133,20 +133,20 @@ fn run(cli: Cli) -> Result {
     let global = cli.global;
     let mut out = Out::new(global.json, global.quiet);
     match cli.command {
-        Command::Topic(args) => wait(args.run(&global, &mut out))?,
-        Command::Group(args) => wait(args.run(&global, &mut out))?,
-        Command::Quota(args) => wait(args.run(&global, &mut out))?,
-        Command::User(args) => wait(args.run(&global, &mut out))?,
-        Command::Cluster(args) => wait(args.run(&global, &mut out))?,
-        Command::Node(args) => wait(args.run(&global, &mut out))?,
-        Command::DevCluster(args) => wait(args.run(&mut out))?,
+        Command::Topic(args) => block_on(args.run(&global, &mut out))?,
+        Command::Group(args) => block_on(args.run(&global, &mut out))?,
+        Command::Quota(args) => block_on(args.run(&global, &mut out))?,
+        Command::User(args) => block_on(args.run(&global, &mut out))?,
+        Command::Cluster(args) => block_on(args.run(&global, &mut out))?,
+        Command::Node(args) => block_on(args.run(&global, &mut out))?,
+        Command::DevCluster(args) => block_on(args.run(&mut out))?,
         Command::Serve(args) => {
             let settings = args.settings()?;
-            wait(settings.run(&mut out))?;
+            block_on(settings.run(&mut out))?;
         }
-        Command::Produce(args) => wait(args.run(&global, &mut out))?,
-        Command::Consume(args) => wait(args.run(&global, &mut out))?,
-        Command::Replay(args) => wait(args.run(&global, &mut out))?,
+        Command::Produce(args) => block_on(args.run(&global, &mut out))?,
+        Command::Consume(args) => block_on(args.run(&global, &mut out))?,
+        Command::Replay(args) => block_on(args.run(&global, &mut out))?,
         Command::Certificate(args) => args.run(&mut out)?,
         Command::Doctor(args) => args.run(&mut out)?,
         Command::Inspect(args) => args.run(&mut out)?,
@@ -159,7 +159,7 @@ fn run(cli: Cli) -> Result {
 }
 
 /// Runs an async command on a single-threaded tokio runtime.
-fn wait(command: impl Future<Output = Result>) -> Result {
+fn block_on(command: impl Future<Output = Result>) -> Result {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| Fail::io("start the command", &e))?;
     let done = runtime.block_on(command);
@@ -169,7 +169,7 @@ fn wait(command: impl Future<Output = Result>) -> Result {
 }
 
 /// Prints a clap error and returns its exit code. Help and version output go to standard output and count as success.
-fn refused(error: &clap::Error) -> ExitCode {
+fn report_clap_error(error: &clap::Error) -> ExitCode {
     // The pipe may be closed, as in `millpond --help | head`.
     let _ = error.print();
     ExitCode::from(error.exit_code() as u8)

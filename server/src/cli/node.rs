@@ -13,7 +13,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// Interval between progress checks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Drain, return, decommission and recover nodes of a cluster
 #[derive(Subcommand)]
@@ -116,6 +116,6 @@ async fn until_none(remote: &Remote, id: u64, wait: Duration, out: &Out, left: i
                 "see `millpond cluster status` for the cause; the operation continues, run the command again to wait for it",
             ));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -21,7 +21,7 @@ impl Out {
 
     /// Writes bytes as they are.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result {
-        self.to.write_all(bytes).map_err(lost)
+        self.to.write_all(bytes).map_err(write_failed)
     }
 
     /// Writes a line of text without control characters, since it may contain names chosen by clients.
@@ -32,7 +32,7 @@ impl Out {
 
     /// Writes one JSON value on a line of its own.
     pub(super) fn value(&mut self, value: &impl Serialize) -> Result {
-        serde_json::to_writer(&mut self.to, value).map_err(|e| lost(e.into()))?;
+        serde_json::to_writer(&mut self.to, value).map_err(|e| write_failed(e.into()))?;
         self.bytes(b"\n")
     }
 
@@ -68,7 +68,7 @@ impl Out {
 
     /// Flushes buffered output.
     pub(super) fn flush(&mut self) -> Result {
-        self.to.flush().map_err(lost)
+        self.to.flush().map_err(write_failed)
     }
 
     /// Prints an informational message to stderr, unless `--quiet` is set.
@@ -80,6 +80,6 @@ impl Out {
     }
 }
 
-fn lost(e: io::Error) -> Fail {
+fn write_failed(e: io::Error) -> Fail {
     Fail::io("write to standard output", &e)
 }

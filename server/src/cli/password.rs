@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Reads a password from the first line of `file` or of standard input. On a terminal, prompts and disables echo.
-pub(super) fn read(file: Option<&Path>, option: &str, question: &str) -> Result<Vec<u8>> {
+pub(super) fn read(file: Option<&Path>, option: &str, prompt: &str) -> Result<Vec<u8>> {
     let line = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => {
             let doing = || format!("read the password from {}", path.display());
@@ -18,7 +18,7 @@ pub(super) fn read(file: Option<&Path>, option: &str, question: &str) -> Result<
             first_line(BufReader::new(file)).map_err(|e| Fail::io(doing(), &e))?
         }
         None => {
-            let _silent = io::stdin().is_terminal().then(|| Silent::begin(question));
+            let _no_echo = io::stdin().is_terminal().then(|| NoEcho::begin(prompt));
             first_line(io::stdin().lock()).map_err(|e| Fail::io("read the password from standard input", &e))?
         }
     };
@@ -43,11 +43,11 @@ fn first_line(from: impl BufRead) -> io::Result<Vec<u8>> {
 }
 
 /// Disables terminal echo until dropped.
-struct Silent;
+struct NoEcho;
 
-impl Silent {
-    fn begin(question: &str) -> Self {
-        eprint!("{question}");
+impl NoEcho {
+    fn begin(prompt: &str) -> Self {
+        eprint!("{prompt}");
         Self::stty("-echo");
         Self
     }
@@ -58,7 +58,7 @@ impl Silent {
     }
 }
 
-impl Drop for Silent {
+impl Drop for NoEcho {
     fn drop(&mut self) {
         Self::stty("echo");
         eprintln!();

@@ -7,7 +7,7 @@ use super::{
     input::Input,
     out::Out,
     progress::Progress,
-    remote::{Outgoing, Producer, Producing, Remote},
+    remote::{Outgoing, Producer, ProducerOptions, Remote},
     units::{self, show_time},
 };
 use bytes::Bytes;
@@ -100,41 +100,41 @@ impl Produce {
             return Err(Fail::new(format!("{} has no partition {p}", self.topic), format!("one of 0 to {last}")));
         }
         let mut producer =
-            remote.producer(&Producing { compression: self.compression, linger: self.linger, batch_bytes: self.batch_size.0 }).await?;
+            remote.producer(&ProducerOptions { compression: self.compression, linger: self.linger, batch_bytes: self.batch_size.0 }).await?;
         let mut progress = Progress::new(out, input.bytes_total);
-        let mut seen = Seen::default();
-        let sent = self.send_all(&mut input, &mut producer, &mut progress, &mut seen).await;
+        let mut stats = InputStats::default();
+        let sent = self.send_all(&mut input, &mut producer, &mut progress, &mut stats).await;
         // Wait for the sent records even after an error, so that the summary is accurate.
         let acked = producer.finish().await;
         progress.finish();
-        let told = self.summary(out, &progress, seen.bad, acked.is_ok());
-        if let Some(warning) = seen.oldest_ms.and_then(|ms| too_old(&topic, ms)) {
+        let reported = self.summary(out, &progress, stats.bad, acked.is_ok());
+        if let Some(warning) = stats.oldest_ms.and_then(|ms| too_old(&topic, ms)) {
             out.note(warning);
         }
         match (sent, acked) {
-            (Ok(()), Ok(())) => told,
+            (Ok(()), Ok(())) => reported,
             (Err(fail), _) | (_, Err(fail)) => Err(fail),
         }
     }
 
-    async fn send_all(&self, input: &mut Input, producer: &mut Producer, progress: &mut Progress, seen: &mut Seen) -> Result {
+    async fn send_all(&self, input: &mut Input, producer: &mut Producer, progress: &mut Progress, stats: &mut InputStats) -> Result {
         let fields = Fields { key: self.key_field.clone(), time: self.time_field.clone() };
         let mut number = 0u64;
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
         loop {
-            let piece = tokio::select! {
-                piece = input.next() => piece,
+            let chunk = tokio::select! {
+                chunk = input.next() => chunk,
                 _ = &mut interrupted => return Ok(()),
             };
-            let Some(piece) = piece.map_err(|e| Fail::io(format_args!("read {}", input.name), &e))? else {
+            let Some(chunk) = chunk.map_err(|e| Fail::io(format_args!("read {}", input.name), &e))? else {
                 return Ok(());
             };
-            for line in piece.lines() {
+            for line in chunk.lines() {
                 number += 1;
                 let record = match self.record(&fields, line) {
                     Ok(record) => record,
                     Err(_) if self.skip_bad => {
-                        seen.bad += 1;
+                        stats.bad += 1;
                         continue;
                     }
                     Err(why) => {
@@ -148,7 +148,7 @@ impl Produce {
                         return Err(Fail::new(message, advice));
                     }
                 };
-                seen.oldest_ms = seen.oldest_ms.into_iter().chain(record.time_ms).min();
+                stats.oldest_ms = stats.oldest_ms.into_iter().chain(record.time_ms).min();
                 producer.send(record).await?;
                 progress.add(1, line.len() as u64);
             }
@@ -197,7 +197,7 @@ impl Produce {
 
 /// Statistics about the input lines.
 #[derive(Default)]
-struct Seen {
+struct InputStats {
     /// Number of skipped lines.
     bad: u64,
     oldest_ms: Option<i64>,
@@ -206,12 +206,12 @@ struct Seen {
 /// Returns a warning if `oldest_ms` is already past the topic's retention.
 fn too_old(topic: &TopicInfo, oldest_ms: i64) -> Option<String> {
     let setting = |name| topic.settings.iter().find(|s| s.name == name).map(|s| s.value.as_str());
-    let kept_ms = setting("retention.ms")?.parse().ok().filter(|ms| *ms >= 0)?;
+    let retention_ms = setting("retention.ms")?.parse().ok().filter(|ms| *ms >= 0)?;
     let age_ms = jiff::Timestamp::now().as_millisecond().saturating_sub(oldest_ms);
     let deletes = setting("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
-    (deletes && age_ms > kept_ms).then(|| {
+    (deletes && age_ms > retention_ms).then(|| {
         format!(
-            "note: {} is older than retention.ms={kept_ms} of this topic: such records are deleted soon\n  try: millpond topic alter {} --set retention.ms=-1",
+            "note: {} is older than retention.ms={retention_ms} of this topic: such records are deleted soon\n  try: millpond topic alter {} --set retention.ms=-1",
             show_time(oldest_ms),
             topic.name
         )

@@ -7,7 +7,7 @@ use super::{
     remote::Remote,
     units::Size,
 };
-use crate::catalog::Whose;
+use crate::catalog::QuotaEntity;
 use clap::{Args, Subcommand};
 use millpond_wire::messages::AlterQuota;
 use serde_json::json;
@@ -72,8 +72,8 @@ impl Set {
             user,
             ..AlterQuota::default()
         };
-        let there = remote.list_quotas().await?.into_iter().find(|quota| Whose::from(quota) == Whose::from(&wanted));
-        let mut quota = there.unwrap_or(wanted);
+        let existing = remote.list_quotas().await?.into_iter().find(|quota| QuotaEntity::from(quota) == QuotaEntity::from(&wanted));
+        let mut quota = existing.unwrap_or(wanted);
         quota.produce_bytes_per_s = self.produce.map_or(quota.produce_bytes_per_s, |s| s.0);
         quota.fetch_bytes_per_s = self.fetch.map_or(quota.fetch_bytes_per_s, |s| s.0);
         remote.alter_quota(quota.clone()).await?;
@@ -113,7 +113,7 @@ fn rate(bytes: u64) -> String {
 fn to_json(quota: &AlterQuota) -> serde_json::Value {
     json!({
         "user": quota.user,
-        "client_id": Whose::from(quota).client,
+        "client_id": QuotaEntity::from(quota).client,
         "produce_bytes_per_s": quota.produce_bytes_per_s,
         "fetch_bytes_per_s": quota.fetch_bytes_per_s,
     })

@@ -6,7 +6,7 @@ use super::{
     serve::run::machine_memory,
 };
 use crate::{
-    boot::recover::Left,
+    boot::recover::SurvivingReplica,
     node::{
         NodeConfig,
         config::{Security, TopicDefaults},
@@ -71,16 +71,16 @@ impl Recover {
         let (all, named, act) = (self.all, self.partition.clone(), self.unclean);
         let chosen = move |topic: &str, number: u32| act && (all || named.iter().any(|(t, n)| t == topic && *n == number));
         let config = config(self.data.clone());
-        let left = tokio::task::spawn_blocking(move || serve::recover(config, chosen));
-        let left = left.await.map_err(|e| Fail::new(format!("recovery task failed: {e}"), "report this as a bug"))?;
-        let left = left.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
+        let replicas = tokio::task::spawn_blocking(move || serve::recover(config, chosen));
+        let replicas = replicas.await.map_err(|e| Fail::new(format!("recovery task failed: {e}"), "report this as a bug"))?;
+        let replicas = replicas.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
         for (topic, number) in &self.partition {
-            if !left.iter().any(|l| l.topic == *topic && l.partition == *number) {
+            if !replicas.iter().any(|l| l.topic == *topic && l.partition == *number) {
                 let message = format!("there is no replica of {topic}/{number} on this disk");
                 return Err(Fail::new(message, "run without --partition to list the replicas"));
             }
         }
-        tell(&left, self.unclean, out)
+        print_replicas(&replicas, self.unclean, out)
     }
 }
 
@@ -96,7 +96,7 @@ fn config(data: PathBuf) -> NodeConfig {
         ip: nowhere.ip(),
         tls: false,
         authenticate: false,
-        strangers: crate::security::Strangers::new(&[0; 32]),
+        fake_credentials: crate::security::FakeCredentials::new(&[0; 32]),
         rack: String::new(),
         join: Vec::new(),
         replace: None,
@@ -110,28 +110,28 @@ fn config(data: PathBuf) -> NodeConfig {
     }
 }
 
-fn tell(left: &[Left], acted: bool, out: &mut Out) -> Result {
+fn print_replicas(replicas: &[SurvivingReplica], acted: bool, out: &mut Out) -> Result {
     if out.json {
-        let one = |l: &Left| {
+        let one = |l: &SurvivingReplica| {
             json!({
                 "topic": l.topic, "partition": l.partition, "voters": l.voters, "end": l.end, "committed": l.committed,
                 "newest_ms": l.newest_ms, "recovered": l.recovered,
             })
         };
-        return out.value(&json!({ "unclean": acted, "replicas": left.iter().map(one).collect::<Vec<_>>() }));
+        return out.value(&json!({ "unclean": acted, "replicas": replicas.iter().map(one).collect::<Vec<_>>() }));
     }
     let newest = |ms: Option<i64>| match ms.and_then(|ms| u64::try_from(ms).ok()) {
         Some(ms) => humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms)).to_string(),
         None => String::new(),
     };
-    let row = |l: &Left| {
+    let row = |l: &SurvivingReplica| {
         let state = if l.recovered { "recovered" } else { "" };
         let (voters, end, committed) = (l.voters.to_string(), l.end.to_string(), l.committed.to_string());
         vec![l.topic.clone(), l.partition.to_string(), voters, end, committed, newest(l.newest_ms), state.to_owned()]
     };
-    out.table(&["TOPIC", "PARTITION", "VOTERS", "END", "COMMITTED HERE", "NEWEST RECORD", ""], &left.iter().map(row).collect::<Vec<_>>())?;
+    out.table(&["TOPIC", "PARTITION", "VOTERS", "END", "COMMITTED HERE", "NEWEST RECORD", ""], &replicas.iter().map(row).collect::<Vec<_>>())?;
     out.line("")?;
-    let recovered = left.iter().filter(|l| l.recovered).count();
+    let recovered = replicas.iter().filter(|l| l.recovered).count();
     if acted {
         return out.line(format!(
             "{recovered} replica(s) are now the only members of their groups. The lost replicas must never return: remove their nodes \

@@ -22,9 +22,9 @@ use std::{
 };
 
 /// Timeout for connecting to a server.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one request, including retries.
-const DONE_WITHIN: Duration = Duration::from_secs(30);
+const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for fetching a topic's start and end offsets from its leaders.
 const OFFSETS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -48,13 +48,13 @@ pub(super) struct Remote {
 }
 
 /// Producer settings.
-pub(super) struct Producing {
+pub(super) struct ProducerOptions {
     pub(super) compression: super::produce::Compression,
     pub(super) linger: Duration,
     pub(super) batch_bytes: u64,
 }
 
-impl Default for Producing {
+impl Default for ProducerOptions {
     fn default() -> Self {
         Self { compression: super::produce::Compression::Zstd, linger: Duration::from_millis(5), batch_bytes: 256 * 1024 }
     }
@@ -157,25 +157,25 @@ impl Remote {
             .rack(rack)
             .bootstrap(&global.server.join(","))
             .client_id(&global.client_id)
-            .connect_timeout(CONNECT_WITHIN)
-            .api_timeout(DONE_WITHIN)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .api_timeout(API_TIMEOUT)
             .fail_on_full_disk()
             .connect()
             .await?;
         Ok(Self { admin: client.admin(), client })
     }
 
-    pub(super) async fn producer(&self, how: &Producing) -> Result<Producer> {
+    pub(super) async fn producer(&self, options: &ProducerOptions) -> Result<Producer> {
         use super::produce::Compression as Chosen;
-        let compression = match how.compression {
+        let compression = match options.compression {
             Chosen::None => Compression::None,
             Chosen::Gzip => Compression::Gzip,
             Chosen::Snappy => Compression::Snappy,
             Chosen::Lz4 => Compression::Lz4,
             Chosen::Zstd => Compression::Zstd,
         };
-        let batch_bytes = usize::try_from(how.batch_bytes).unwrap_or(usize::MAX);
-        let builder = self.client.producer().acks(Acks::All).compression(compression).linger(how.linger).batch_bytes(batch_bytes);
+        let batch_bytes = usize::try_from(options.batch_bytes).unwrap_or(usize::MAX);
+        let builder = self.client.producer().acks(Acks::All).compression(compression).linger(options.linger).batch_bytes(batch_bytes);
         Ok(Producer { producer: builder.build().await? })
     }
 
@@ -240,8 +240,8 @@ impl Remote {
     }
 
     /// The offsets of positions in partitions, in the same order.
-    pub(super) async fn offsets_at(&self, topic: &str, positions: &[(u32, millpond_client::Position)]) -> Result<Vec<u64>> {
-        Ok(self.client.offsets_at(topic, positions).await?)
+    pub(super) async fn offsets_at(&self, topic: &str, offsets: &[(u32, millpond_client::Position)]) -> Result<Vec<u64>> {
+        Ok(self.client.offsets_at(topic, offsets).await?)
     }
 
     pub(super) async fn delete_records(&self, topic: &str, partition: u32, before: u64) -> Result<u64> {
@@ -262,11 +262,11 @@ impl Remote {
 
     /// Committed offsets by topic and partition; none if the group does not exist.
     pub(super) async fn committed_offsets(&self, group: &str) -> Result<HashMap<(String, u32), u64>> {
-        Ok(self.admin.positions(group).await?)
+        Ok(self.admin.committed_offsets(group).await?)
     }
 
-    pub(super) async fn commit(&self, group: &str, positions: Vec<Position>) -> Result {
-        Ok(self.admin.commit_positions(group, positions).await?)
+    pub(super) async fn commit(&self, group: &str, offsets: Vec<Position>) -> Result {
+        Ok(self.admin.commit_offsets(group, offsets).await?)
     }
 
     pub(super) async fn describe_cluster(&self) -> Result<DescribeClusterReply> {

@@ -4,11 +4,11 @@ use super::{
     Global,
     fail::{Fail, Result},
     out::Out,
-    pace::Pace,
+    rate_limiter::RateLimiter,
     progress::Progress,
-    remote::{Outgoing, Producer, Producing, Remote},
+    remote::{Outgoing, Producer, ProducerOptions, Remote},
     show::Format,
-    source::{Reading, Source, Transactions},
+    source::{ReadSpec, Source, Transactions},
     units::{POSITIONS, Point, Rate},
 };
 use bytes::Bytes;
@@ -74,11 +74,11 @@ impl Replay {
         }
         let remote = Remote::connect_from(global, &self.rack).await?;
         let topics = std::slice::from_ref(&self.topic);
-        let reading = Reading { topics, partitions: &self.partition, from: self.from.0, to: self.to.0, of: self.of };
+        let reading = ReadSpec { topics, partitions: &self.partition, from: self.from.0, to: self.to.0, transactions: self.of };
         let mut source = Source::replay(&remote, &reading, self.merge).await?;
         let mut target = self.target(&remote, out).await?;
         let mut progress = Progress::new(out, Some(source.total()));
-        let mut pace = self.rate.map(Pace::new);
+        let mut limiter = self.rate.map(RateLimiter::new);
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
         loop {
             let records = tokio::select! {
@@ -89,7 +89,7 @@ impl Replay {
             for record in &records {
                 let bytes = target.put(&self, record, out).await?;
                 progress.add(1, bytes);
-                let wait = pace.as_mut().map_or(Duration::ZERO, |p| p.wait(progress.elapsed(), 1, bytes));
+                let wait = limiter.as_mut().map_or(Duration::ZERO, |p| p.wait(progress.elapsed(), 1, bytes));
                 if wait > Duration::from_millis(1) {
                     target.flush(out)?;
                     tokio::time::sleep(wait).await;
@@ -107,7 +107,7 @@ impl Replay {
             if remote.create_like(&self.topic, into).await? {
                 out.note(format!("created topic {into} with the partitions and settings of {}", self.topic));
             }
-            return Ok(Target::Topic(Box::new(remote.producer(&Producing::default()).await?)));
+            return Ok(Target::Topic(Box::new(remote.producer(&ProducerOptions::default()).await?)));
         }
         let Some(path) = &self.output else { return Ok(Target::Out(Vec::new())) };
         let file = File::create(path).map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?;
@@ -152,7 +152,7 @@ impl Target {
                 args.format.write(out.json, record, file).map_err(|e| Fail::io(format_args!("write {}", path.display()), &e))?
             }
             Self::Topic(producer) => {
-                let again = Outgoing {
+                let copy = Outgoing {
                     topic: args.into.as_deref().unwrap_or(&args.topic),
                     partition: None,
                     time_ms: Some(record.timestamp_ms()),
@@ -160,7 +160,7 @@ impl Target {
                     value: record.value().cloned(),
                     headers: record.headers().map(|h| (String::from_utf8_lossy(&h.key).into_owned(), h.value)).collect(),
                 };
-                producer.send(again).await?;
+                producer.send(copy).await?;
             }
         }
         Ok(bytes as u64)

@@ -34,9 +34,9 @@ pub(super) struct Reset {
     group: String,
     /// Topics, or some partitions of them
     #[arg(value_name = "TOPIC[:N,N]", required_unless_present_any = ["topic", "all_topics"])]
-    topics: Vec<Chosen>,
+    topics: Vec<TopicSelection>,
     #[arg(long, hide = true, value_name = "TOPIC[:N,N]", help = "As kafka-consumer-groups takes topics")]
-    topic: Vec<Chosen>,
+    topic: Vec<TopicSelection>,
     /// All topics for which the group has committed offsets
     #[arg(long, conflicts_with_all = ["topics", "topic"])]
     all_topics: bool,
@@ -83,12 +83,12 @@ impl Target {
 
 /// A topic and a set of its partitions. An empty set means all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Chosen {
+struct TopicSelection {
     topic: String,
     partitions: BTreeSet<u32>,
 }
 
-impl FromStr for Chosen {
+impl FromStr for TopicSelection {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -101,7 +101,7 @@ impl FromStr for Chosen {
 
 /// The offset change of one partition.
 #[derive(Debug)]
-struct Moved {
+struct OffsetChange {
     topic: String,
     partition: u32,
     /// The committed offset, if there was one.
@@ -119,21 +119,21 @@ impl Reset {
         }
         if !self.dry_run {
             let position =
-                |m: &Moved| Committed { topic: m.topic.clone(), partition: m.partition, offset: m.after, ..Committed::default() };
+                |m: &OffsetChange| Committed { topic: m.topic.clone(), partition: m.partition, offset: m.after, ..Committed::default() };
             remote.commit(&self.group, moved.iter().map(position).collect()).await?;
         }
         self.print(&moved, out)
     }
 
     /// The partitions to reset.
-    fn chosen(&self, committed: &HashMap<(String, u32), u64>) -> Result<Vec<Chosen>> {
-        let mut chosen: Vec<Chosen> = self.topics.iter().chain(&self.topic).cloned().collect();
+    fn chosen(&self, committed: &HashMap<(String, u32), u64>) -> Result<Vec<TopicSelection>> {
+        let mut chosen: Vec<TopicSelection> = self.topics.iter().chain(&self.topic).cloned().collect();
         if self.all_topics {
             let mut topics = BTreeMap::<&String, BTreeSet<u32>>::new();
             for (topic, partition) in committed.keys() {
                 topics.entry(topic).or_default().insert(*partition);
             }
-            chosen = topics.into_iter().map(|(topic, partitions)| Chosen { topic: topic.clone(), partitions }).collect();
+            chosen = topics.into_iter().map(|(topic, partitions)| TopicSelection { topic: topic.clone(), partitions }).collect();
             if chosen.is_empty() {
                 return Err(Fail::new(format!("group {} has no committed offsets", self.group), "name the topics"));
             }
@@ -158,7 +158,7 @@ impl Reset {
     }
 
     /// Computes the new offsets of one topic, clamped to each partition's offset range.
-    async fn moves(&self, remote: &Remote, chosen: &Chosen, committed: &HashMap<(String, u32), u64>) -> Result<Vec<Moved>> {
+    async fn moves(&self, remote: &Remote, chosen: &TopicSelection, committed: &HashMap<(String, u32), u64>) -> Result<Vec<OffsetChange>> {
         let (mut topic, _) = remote.describe_topic(&chosen.topic).await?;
         remote.fill_offsets(&mut topic).await?;
         let count = topic.partitions.len();
@@ -186,7 +186,7 @@ impl Reset {
                 partitions.iter().map(shifted).collect::<Result<_>>()?
             }
         };
-        let moved = |(p, target): (&PartitionInfo, u64)| Moved {
+        let moved = |(p, target): (&PartitionInfo, u64)| OffsetChange {
             topic: topic.name.clone(),
             partition: p.partition,
             before: before(p),
@@ -196,13 +196,13 @@ impl Reset {
         Ok(partitions.into_iter().zip(targets).map(moved).collect())
     }
 
-    fn print(&self, moved: &[Moved], out: &mut Out) -> Result {
+    fn print(&self, moved: &[OffsetChange], out: &mut Out) -> Result {
         if out.json {
-            let value = |m: &Moved| json!({ "topic": m.topic, "partition": m.partition, "before": m.before, "offset": m.after, "lag": m.end.saturating_sub(m.after) });
+            let value = |m: &OffsetChange| json!({ "topic": m.topic, "partition": m.partition, "before": m.before, "offset": m.after, "lag": m.end.saturating_sub(m.after) });
             let positions: Vec<_> = moved.iter().map(value).collect();
             return out.value(&json!({ "group": self.group, "positions": positions, "changed": !self.dry_run }));
         }
-        let row = |m: &Moved| {
+        let row = |m: &OffsetChange| {
             let before = m.before.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
             let lag = m.end.saturating_sub(m.after).to_string();
             vec![m.topic.clone(), m.partition.to_string(), before, m.after.to_string(), lag]
@@ -224,11 +224,11 @@ mod tests {
 
     #[test]
     fn topic_may_name_partitions() {
-        let chosen = |topic: &str, partitions: &[u32]| Chosen { topic: topic.into(), partitions: partitions.iter().copied().collect() };
+        let chosen = |topic: &str, partitions: &[u32]| TopicSelection { topic: topic.into(), partitions: partitions.iter().copied().collect() };
         assert_eq!("orders".parse(), Ok(chosen("orders", &[])));
         assert_eq!("orders:3,0".parse(), Ok(chosen("orders", &[0, 3])));
         for wrong in ["orders:", "orders:x", "orders:1,"] {
-            wrong.parse::<Chosen>().expect_err(wrong);
+            wrong.parse::<TopicSelection>().expect_err(wrong);
         }
     }
 }

@@ -82,7 +82,7 @@ pub(super) struct Serve {
     no_pin: bool,
     /// Time for which an idle core polls before it sleeps, at most 10ms; lowers latency and uses CPU [default: 200us, 0s with --no-pin]
     #[arg(long, env = "MILLPOND_IDLE_POLL", hide_env_values = true, value_name = "TIME")]
-    idle_poll: Option<Moment>,
+    idle_poll: Option<IdlePoll>,
     /// Confirm leadership by a lease instead of messages; all nodes need this setting, and clock rates that differ by less than 10 %
     #[arg(long, env = "MILLPOND_LEASE_READS", hide_env_values = true)]
     lease_reads: bool,
@@ -146,9 +146,9 @@ const IDLE_POLL_MAX: Duration = Duration::from_millis(10);
 
 /// A duration of at most [`IDLE_POLL_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Moment(Duration);
+pub(super) struct IdlePoll(Duration);
 
-impl FromStr for Moment {
+impl FromStr for IdlePoll {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("give a time such as 200us or 1ms, at most {}", humantime::format_duration(IDLE_POLL_MAX));
@@ -238,7 +238,7 @@ struct File {
     http: Option<Text<Http>>,
     cores: Option<Text<CoreChoice>>,
     no_pin: Option<bool>,
-    idle_poll: Option<Text<Moment>>,
+    idle_poll: Option<Text<IdlePoll>>,
     lease_reads: Option<bool>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
@@ -339,7 +339,7 @@ impl Serve {
             },
             cores: self.cores.or(file.cores.map(|t| t.0)).unwrap_or(CoreChoice::All),
             pin,
-            idle_poll: self.idle_poll.or(file.idle_poll.map(|t| t.0)).map_or(idle_poll, |moment| moment.0),
+            idle_poll: self.idle_poll.or(file.idle_poll.map(|t| t.0)).map_or(idle_poll, |poll| poll.0),
             lease_reads: self.lease_reads || file.lease_reads.unwrap_or(false),
             tls,
             authenticate: self.authenticate || file.authenticate.unwrap_or(false),

@@ -13,9 +13,9 @@ use std::{
 /// Maximum number of records returned by one call of [`Source::next`].
 const RECORDS_MAX: usize = 1_000;
 /// Interval at which a group member checks whether it has reached the end offsets.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time a member waits for an assignment before it assumes that other members own all partitions.
-const ASSIGNED_WITHIN: Duration = Duration::from_secs(10);
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for reading transactional records.
 #[derive(Args, Clone, Copy)]
@@ -42,13 +42,13 @@ impl Transactions {
 }
 
 /// Topics, partitions and range to read.
-pub(super) struct Reading<'a> {
+pub(super) struct ReadSpec<'a> {
     pub(super) topics: &'a [String],
     /// Empty means all partitions.
     pub(super) partitions: &'a [u32],
     pub(super) from: Position,
     pub(super) to: Position,
-    pub(super) of: Transactions,
+    pub(super) transactions: Transactions,
 }
 
 /// Positions of partitions: the next offset to read.
@@ -57,7 +57,7 @@ pub(super) type Positions = BTreeMap<(Arc<str>, u32), u64>;
 /// A stream of records.
 pub(super) enum Source {
     /// Bounded ranges, read one topic after another.
-    Stretches { stretches: VecDeque<Stretch>, passed: u64, total: u64, failed: Option<Error> },
+    Ranges { ranges: VecDeque<TopicRange>, passed: u64, total: u64, failed: Option<Error> },
     /// A manually assigned consumer that reads existing and new records.
     Live(Box<Consumer>),
     /// A consumer group member. It stops at `ends`, the end offsets at join time, if they are set. `committed` holds the offsets it has committed.
@@ -65,12 +65,12 @@ pub(super) enum Source {
 }
 
 /// The range to read from one topic.
-pub(super) enum Stretch {
+pub(super) enum TopicRange {
     Plain(Box<ReplayRecords>),
     Merged(Box<ReplayMerged>),
 }
 
-impl Stretch {
+impl TopicRange {
     fn total(&self) -> u64 {
         match self {
             Self::Plain(records) => records.total(),
@@ -85,16 +85,16 @@ impl Stretch {
         }
     }
 
-    async fn gather(&mut self, max: usize) -> (Vec<ConsumerRecord>, Option<Error>) {
+    async fn next_batch(&mut self, max: usize) -> (Vec<ConsumerRecord>, Option<Error>) {
         match self {
-            Self::Plain(records) => gather(records, max).await,
-            Self::Merged(records) => gather(records, max).await,
+            Self::Plain(records) => next_batch(records, max).await,
+            Self::Merged(records) => next_batch(records, max).await,
         }
     }
 }
 
 /// Waits for one record, then takes those that are ready, up to `max`. Returns no records at the end of the stream.
-async fn gather<S>(stream: &mut S, max: usize) -> (Vec<ConsumerRecord>, Option<Error>)
+async fn next_batch<S>(stream: &mut S, max: usize) -> (Vec<ConsumerRecord>, Option<Error>)
 where
     S: Stream<Item = Result<ConsumerRecord, Error>> + Unpin,
 {
@@ -118,25 +118,25 @@ where
 
 impl Source {
     /// Creates a source that reads bounded ranges.
-    pub(super) async fn replay(remote: &Remote, what: &Reading<'_>, merge: bool) -> Result<Self> {
-        let mut stretches = VecDeque::new();
-        for topic in what.topics {
-            let mut replay = remote.client.replay(topic).from(what.from).to(what.to).isolation(what.of.isolation());
-            if !what.partitions.is_empty() {
-                replay = replay.partitions(what.partitions.iter().copied());
+    pub(super) async fn replay(remote: &Remote, spec: &ReadSpec<'_>, merge: bool) -> Result<Self> {
+        let mut ranges = VecDeque::new();
+        for topic in spec.topics {
+            let mut replay = remote.client.replay(topic).from(spec.from).to(spec.to).isolation(spec.transactions.isolation());
+            if !spec.partitions.is_empty() {
+                replay = replay.partitions(spec.partitions.iter().copied());
             }
-            stretches.push_back(match merge {
-                false => Stretch::Plain(Box::new(replay.records().await?)),
-                true => Stretch::Merged(Box::new(replay.merged().await?)),
+            ranges.push_back(match merge {
+                false => TopicRange::Plain(Box::new(replay.records().await?)),
+                true => TopicRange::Merged(Box::new(replay.merged().await?)),
             });
         }
-        let total = stretches.iter().map(Stretch::total).sum();
-        Ok(Self::Stretches { stretches, passed: 0, total, failed: None })
+        let total = ranges.iter().map(TopicRange::total).sum();
+        Ok(Self::Ranges { ranges, passed: 0, total, failed: None })
     }
 
     /// Creates a source that follows the topics indefinitely.
-    pub(super) async fn live(remote: &Remote, topics: &[String], partitions: &[u32], from: Position, of: Transactions) -> Result<Self> {
-        let mut consumer = remote.client.consumer().isolation(of.isolation()).build().await?;
+    pub(super) async fn live(remote: &Remote, topics: &[String], partitions: &[u32], from: Position, transactions: Transactions) -> Result<Self> {
+        let mut consumer = remote.client.consumer().isolation(transactions.isolation()).build().await?;
         for topic in topics {
             if partitions.is_empty() {
                 consumer.assign_topic(topic, from).await?;
@@ -155,22 +155,22 @@ impl Source {
         topics: &[String],
         beginning: bool,
         until_end: bool,
-        of: Transactions,
+        transactions: Transactions,
     ) -> Result<Self> {
         let mut ends = Positions::new();
         for topic in topics {
             // Report an unknown topic now; a group member would wait for it to be created.
             let (found, _) = remote.describe_topic(topic).await?;
             if until_end {
-                let asked: Vec<_> = (0..found.partitions.len() as u32).map(|p| (p, OffsetSpec::Latest)).collect();
-                let offsets = remote.client.admin().list_offsets_by(of.isolation(), topic, &asked).await?;
+                let specs: Vec<_> = (0..found.partitions.len() as u32).map(|p| (p, OffsetSpec::Latest)).collect();
+                let offsets = remote.client.admin().list_offsets_by(transactions.isolation(), topic, &specs).await?;
                 let name: Arc<str> = topic.as_str().into();
-                ends.extend(asked.iter().zip(offsets).map(|((p, _), at)| ((Arc::clone(&name), *p), at.offset)));
+                ends.extend(specs.iter().zip(offsets).map(|((p, _), at)| ((Arc::clone(&name), *p), at.offset)));
             }
         }
         let reset = if beginning { OffsetReset::Earliest } else { OffsetReset::Latest };
         let consumer = remote.client.consumer().group(group).topics(topics).offset_reset(reset).auto_commit(None);
-        let consumer = consumer.isolation(of.isolation()).build().await?;
+        let consumer = consumer.isolation(transactions.isolation()).build().await?;
         Ok(Self::Member {
             consumer: Box::new(consumer),
             ends: until_end.then_some(ends),
@@ -183,20 +183,20 @@ impl Source {
     pub(super) async fn next(&mut self, max: u64) -> Result<Option<Vec<ConsumerRecord>>> {
         let max = usize::try_from(max).unwrap_or(usize::MAX).clamp(1, RECORDS_MAX);
         match self {
-            Self::Stretches { stretches, passed, failed, .. } => loop {
+            Self::Ranges { ranges, passed, failed, .. } => loop {
                 if let Some(error) = failed.take() {
-                    stretches.clear();
+                    ranges.clear();
                     return Err(error.into());
                 }
-                let Some(stretch) = stretches.front_mut() else { return Ok(None) };
-                let (records, error) = stretch.gather(max).await;
+                let Some(range) = ranges.front_mut() else { return Ok(None) };
+                let (records, error) = range.next_batch(max).await;
                 *failed = error;
                 if !records.is_empty() {
                     return Ok(Some(records));
                 }
                 if failed.is_none() {
-                    *passed += stretch.total();
-                    stretches.pop_front();
+                    *passed += range.total();
+                    ranges.pop_front();
                 }
             },
             Self::Live(consumer) => loop {
@@ -216,7 +216,7 @@ impl Source {
                 if at_end(consumer, ends, *joined) {
                     return Ok(None);
                 }
-                let mut records = consumer.poll(max, LOOK_EVERY).await?;
+                let mut records = consumer.poll(max, END_CHECK_INTERVAL).await?;
                 records.retain(|r| ends.get(&(Arc::clone(&r.topic), r.partition)).is_none_or(|end| r.offset() < *end));
                 if !records.is_empty() {
                     return Ok(Some(records));
@@ -243,7 +243,7 @@ impl Source {
             return Ok(true);
         }
         let positions = new.iter().map(|((topic, partition), offset)| (topic.to_string(), *partition, *offset));
-        match consumer.commit_positions(positions).await {
+        match consumer.commit_offsets(positions).await {
             Err(error) if matches!(error.code(), Some(Code::UnknownMember | Code::FencedMember)) => {
                 committed.clear();
                 return Ok(false);
@@ -256,20 +256,20 @@ impl Source {
 
     pub(super) async fn close(self) -> Result {
         match self {
-            Self::Stretches { .. } => Ok(()),
+            Self::Ranges { .. } => Ok(()),
             Self::Live(consumer) | Self::Member { consumer, .. } => Ok(consumer.close().await?),
         }
     }
 
     /// Returns the number of offsets in all ranges.
     pub(super) fn total(&self) -> u64 {
-        if let Self::Stretches { total, .. } = self { *total } else { 0 }
+        if let Self::Ranges { total, .. } = self { *total } else { 0 }
     }
 
     /// Returns the number of offsets read so far.
     pub(super) fn passed(&self) -> u64 {
-        let Self::Stretches { stretches, passed, .. } = self else { return 0 };
-        passed + stretches.front().map_or(0, Stretch::passed)
+        let Self::Ranges { ranges, passed, .. } = self else { return 0 };
+        passed + ranges.front().map_or(0, TopicRange::passed)
     }
 }
 
@@ -277,7 +277,7 @@ impl Source {
 fn at_end(consumer: &Consumer, ends: &Positions, joined: Instant) -> bool {
     let owned = consumer.assignment();
     if owned.is_empty() {
-        return joined.elapsed() > ASSIGNED_WITHIN;
+        return joined.elapsed() > ASSIGNMENT_TIMEOUT;
     }
     let reached = |(topic, partition): &(Arc<str>, u32)| {
         let end = ends.get(&(Arc::clone(topic), *partition)).copied().unwrap_or(0);

@@ -1,7 +1,7 @@
 use super::{
     fields::{Fields, Found},
     input::{Input, LINE_BYTES_MAX},
-    pace::Pace,
+    rate_limiter::RateLimiter,
     progress::thousands,
     units::{Point, Rate, Size, time},
     *,
@@ -115,23 +115,23 @@ fn positions_in_a_log() {
     assert_eq!(time("2013-01-01T05:15:00Z").map(units::show_time).as_deref(), Some("2013-01-01T05:15:00.000Z"));
 }
 
-fn look(key: Option<&str>, time: Option<&str>, line: &str) -> Result<Found, String> {
+fn find_fields(key: Option<&str>, time: Option<&str>, line: &str) -> Result<Found, String> {
     Fields { key: key.map(Into::into), time: time.map(Into::into) }.find(line.as_bytes())
 }
 
 #[test]
 fn keys_and_times_are_found_in_json() {
     let line = r#"{"a":{"key":1},"key":"x\ny","n":17,"t":"1970-01-01T00:00:01Z","ms":5,"no":null}"#;
-    let found = |key: &str, time: &str| look(Some(key), Some(time), line).expect("there");
+    let found = |key: &str, time: &str| find_fields(Some(key), Some(time), line).expect("there");
     assert_eq!(found("key", "t"), Found { key: Some(b"x\ny".to_vec()), time_ms: Some(1000) });
     assert_eq!(found("n", "ms"), Found { key: Some(b"17".to_vec()), time_ms: Some(5) });
     assert_eq!(found("a", "ms").key.as_deref(), Some(&br#"{"key":1}"#[..]));
     assert_eq!(found("no", "ms").key, None);
     assert_eq!(found("t", "t").key.as_deref(), Some(&b"1970-01-01T00:00:01Z"[..]), "one field for both");
-    assert!(look(Some("zz"), None, line).expect_err("missing").contains("no field `zz`"));
-    assert!(look(None, Some("key"), line).expect_err("no time").contains("is no time"));
+    assert!(find_fields(Some("zz"), None, line).expect_err("missing").contains("no field `zz`"));
+    assert!(find_fields(None, Some("key"), line).expect_err("no time").contains("is no time"));
     for bad in ["", "[]", "7", "{\"key\":1", "{\"key\":1} x"] {
-        look(Some("key"), None, bad).expect_err(bad);
+        find_fields(Some("key"), None, bad).expect_err(bad);
     }
 }
 
@@ -186,7 +186,7 @@ fn numbers_have_thousands_separators() {
 #[test]
 fn rate_limit_holds_and_burst_after_stall_is_bounded() {
     let ms = Duration::from_millis;
-    let mut pace = Pace::new(Rate::Records(100.0));
+    let mut pace = RateLimiter::new(Rate::Records(100.0));
     assert_eq!(pace.wait(ms(0), 1, 1_000_000), ms(10));
     assert_eq!(pace.wait(ms(10), 9, 0), ms(90));
     assert_eq!(pace.wait(ms(500), 10, 0), ms(0), "late: nothing to wait for");
@@ -196,6 +196,6 @@ fn rate_limit_holds_and_burst_after_stall_is_bounded() {
         burst += 1;
     }
     assert!(burst <= 100, "{burst} records at once after a stall");
-    let mut pace = Pace::new(Rate::Bytes(1e6));
+    let mut pace = RateLimiter::new(Rate::Bytes(1e6));
     assert_eq!(pace.wait(ms(0), 1, 500_000), ms(500));
 }

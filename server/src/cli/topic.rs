@@ -379,8 +379,8 @@ fn confirm(yes: bool, question: &str) -> Result {
         return Ok(());
     }
     let mut stderr = io::stderr();
-    let asked = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
-    asked.map_err(|e| Fail::io("prompt for confirmation", &e))?;
+    let prompted = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
+    prompted.map_err(|e| Fail::io("prompt for confirmation", &e))?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer).map_err(|e| Fail::io("read the answer", &e))?;
     match answer.trim() {
@@ -391,13 +391,13 @@ fn confirm(yes: bool, question: &str) -> Result {
 
 fn assignment(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok((name.trim().into(), plain(name.trim(), value.trim()))),
+        Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok((name.trim().into(), to_base_unit(name.trim(), value.trim()))),
         _ => Err("give NAME=VALUE, for example retention.ms=7d".into()),
     }
 }
 
 /// Converts a value with a unit (`7d`, `1GiB`) to the unit in the setting's name.
-fn plain(name: &str, value: &str) -> String {
+fn to_base_unit(name: &str, value: &str) -> String {
     let converted = match name.rsplit('.').next() {
         _ if value.parse::<i64>().is_ok() => None,
         Some("ms") => humantime::parse_duration(value).ok().map(|time| time.as_millis().to_string()),

@@ -35,7 +35,7 @@ pub(super) struct Create {
     password_file: Option<PathBuf>,
     /// SASL mechanism; repeat the option for several [default: all]
     #[arg(long, value_name = "MECHANISM")]
-    mechanism: Vec<Named>,
+    mechanism: Vec<MechanismArg>,
     /// Iterations of the key derivation; more make guessing slower
     #[arg(long, value_name = "COUNT", default_value_t = ITERATIONS_DEFAULT, value_parser = clap::value_parser!(u32).range(i64::from(ITERATIONS_MIN)..=i64::from(ITERATIONS_MAX)))]
     iterations: u32,
@@ -54,14 +54,14 @@ pub(super) struct List {}
 
 /// A mechanism, as it is written on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Named {
+enum MechanismArg {
     #[value(name = "scram-sha-256")]
     ScramSha256,
     #[value(name = "scram-sha-512")]
     ScramSha512,
 }
 
-impl Named {
+impl MechanismArg {
     fn mechanism(self) -> Mechanism {
         match self {
             Self::ScramSha256 => Mechanism::ScramSha256,
@@ -84,7 +84,7 @@ impl Create {
     async fn run(self, global: &Global, out: &mut Out) -> Result {
         let password = password::read(self.password_file.as_deref(), "--password-file", "Password: ")?;
         let iterations = NonZeroU32::new(self.iterations).ok_or_else(|| Fail::usage("the iteration count is zero", "give a positive --iterations"))?;
-        let mut mechanisms: Vec<Mechanism> = self.mechanism.into_iter().map(Named::mechanism).collect();
+        let mut mechanisms: Vec<Mechanism> = self.mechanism.into_iter().map(MechanismArg::mechanism).collect();
         if mechanisms.is_empty() {
             mechanisms = Mechanism::ALL.to_vec();
         }
@@ -105,11 +105,11 @@ impl Create {
 impl Delete {
     async fn run(self, global: &Global, out: &mut Out) -> Result {
         let remote = Remote::connect(global).await?;
-        let there = remote.list_users().await?.into_iter().find(|user| user.name == self.name);
-        let Some(user) = there else {
+        let existing = remote.list_users().await?.into_iter().find(|user| user.name == self.name);
+        let Some(user) = existing else {
             return Err(Fail::new(format!("there is no user {}", self.name), "list the users (millpond user list)"));
         };
-        let forget = user.credentials.iter().map(|kept| kept.mechanism).collect();
+        let forget = user.credentials.iter().map(|stored| stored.mechanism).collect();
         remote.alter_user(AlterUser { name: user.name, forget, ..AlterUser::default() }).await?;
         out.either(&json!({ "user": self.name, "deleted": true }), format!("{} is deleted", self.name))
     }
@@ -117,12 +117,12 @@ impl Delete {
 
 async fn list(remote: &Remote, out: &mut Out) -> Result {
     let users = remote.list_users().await?;
-    let mechanism = |kept: &UserCredential| {
-        let known = i8::try_from(kept.mechanism).ok().and_then(Mechanism::of_number);
-        known.map_or_else(|| format!("mechanism {}", kept.mechanism), |mechanism| mechanism.name().to_owned())
+    let mechanism = |stored: &UserCredential| {
+        let known = i8::try_from(stored.mechanism).ok().and_then(Mechanism::of_number);
+        known.map_or_else(|| format!("mechanism {}", stored.mechanism), |mechanism| mechanism.name().to_owned())
     };
     if out.json {
-        let credential = |kept: &UserCredential| json!({ "mechanism": mechanism(kept), "iterations": kept.iterations });
+        let credential = |stored: &UserCredential| json!({ "mechanism": mechanism(stored), "iterations": stored.iterations });
         let value =
             |user: &UserInfo| json!({ "user": user.name, "credentials": user.credentials.iter().map(credential).collect::<Vec<_>>() });
         return users.iter().try_for_each(|user| out.value(&value(user)));
@@ -131,8 +131,8 @@ async fn list(remote: &Remote, out: &mut Out) -> Result {
         out.note("there are no users; create one with `millpond user create NAME`");
         return Ok(());
     }
-    let told = |kept: &UserCredential| format!("{} ({} iterations)", mechanism(kept), kept.iterations);
-    let row = |user: &UserInfo| vec![user.name.clone(), user.credentials.iter().map(told).collect::<Vec<_>>().join(", ")];
+    let describe = |stored: &UserCredential| format!("{} ({} iterations)", mechanism(stored), stored.iterations);
+    let row = |user: &UserInfo| vec![user.name.clone(), user.credentials.iter().map(describe).collect::<Vec<_>>().join(", ")];
     let rows: Vec<Vec<String>> = users.iter().map(row).collect();
     out.table(&["USER", "MECHANISMS"], &rows)
 }

@@ -17,8 +17,8 @@ impl Coordinator {
     /// Lists all groups by name, including those that have only committed offsets.
     #[must_use]
     pub fn list(&self) -> ListGroupsReply {
-        let kafkas = self.classic.keys().chain(self.consumer.keys());
-        let names: BTreeSet<&String> = self.groups.keys().chain(kafkas).chain(self.positions.keys()).collect();
+        let from_kafka = self.classic.keys().chain(self.consumer.keys());
+        let names: BTreeSet<&String> = self.groups.keys().chain(from_kafka).chain(self.offsets.keys()).collect();
         let listing = |name: &String| {
             let (group, classic) = (self.groups.get(name), self.classic.get(name));
             let consumer = self.consumer.get(name).map_or(0, |g| g.members.len());
@@ -29,7 +29,7 @@ impl Coordinator {
                 state: self.state(name).into(),
                 members: members as u32,
                 classic,
-                sort: self.sort(name).into(),
+                sort: self.group_type(name).into(),
             }
         };
         ListGroupsReply { groups: names.into_iter().map(listing).collect() }
@@ -40,7 +40,7 @@ impl Coordinator {
         let group = self.groups.get(&request.group);
         let classic = self.classic.get(&request.group);
         let consumer = self.consumer.get(&request.group);
-        if group.is_none() && classic.is_none() && consumer.is_none() && !self.positions.contains_key(&request.group) {
+        if group.is_none() && classic.is_none() && consumer.is_none() && !self.offsets.contains_key(&request.group) {
             return Err(Refused::UnknownGroup { group: request.group.clone() });
         }
         let info = |(id, m): (&Arc<str>, &Member)| MemberInfo {
@@ -52,8 +52,8 @@ impl Coordinator {
             assigned: to_wire(&m.assigned),
         };
         let position = |p: Position| GroupPosition { position: Some(p), start_offset: 0, end_offset: 0 };
-        let kafkas = classic.iter().flat_map(|g| g.infos()).chain(consumer.iter().flat_map(|g| self.consumer_infos(g)));
-        let members = group.iter().flat_map(|g| &g.members).map(info).chain(kafkas);
+        let from_kafka = classic.iter().flat_map(|g| g.infos()).chain(consumer.iter().flat_map(|g| self.consumer_infos(g)));
+        let members = group.iter().flat_map(|g| &g.members).map(info).chain(from_kafka);
         Ok(DescribeGroupReply {
             group: request.group.clone(),
             state: self.state(&request.group).into(),
@@ -64,8 +64,8 @@ impl Coordinator {
                 .unwrap_or(0),
             members: members.collect(),
             classic: classic.map(classic::Group::protocol_type).unwrap_or_default().to_owned(),
-            positions: self.readable_positions(&request.group).map(position).collect(),
-            sort: self.sort(&request.group).into(),
+            offsets: self.readable_offsets(&request.group).map(position).collect(),
+            sort: self.group_type(&request.group).into(),
         })
     }
 
@@ -74,13 +74,13 @@ impl Coordinator {
     /// The caller applies them and repeats the call until the group is unknown. A member may join between calls.
     pub fn delete(&mut self, request: &DeleteGroup, max: usize) -> Result<Vec<Record>, Refused> {
         let DeleteGroup { group } = request;
-        let classic = self.classic.get(group).map(classic::Group::people);
+        let classic = self.classic.get(group).map(classic::Group::member_count);
         let members = classic.or_else(|| self.groups.get(group).map(|group| group.members.len()));
         if let Some(members) = members.or_else(|| self.consumer.get(group).map(|group| group.members.len())) {
             return Err(Refused::NotEmpty { group: group.clone(), members });
         }
-        let positions = self.positions.get(group).into_iter().flat_map(|positions| positions.keys());
-        let tombstones = positions.map(|part| records::write(&key(group, part), None)).chain(self.pending_tombstones(group, None));
+        let offsets = self.offsets.get(group).into_iter().flat_map(|offsets| offsets.keys());
+        let tombstones = offsets.map(|part| records::write(&key(group, part), None)).chain(self.pending_tombstones(group, None));
         let tombstones: Vec<Record> = tombstones.take(max).collect();
         if tombstones.is_empty() && !self.forget_group(group) {
             return Err(Refused::UnknownGroup { group: group.clone() });
@@ -96,10 +96,10 @@ impl Coordinator {
             return Err(Refused::UnknownGroup { group: group.to_owned() });
         }
         if let Some(classic) = self.classic.get(group).filter(|classic| !classic.members.is_empty() && !classic.has_consumers()) {
-            return Err(Refused::NotEmpty { group: group.to_owned(), members: classic.people() });
+            return Err(Refused::NotEmpty { group: group.to_owned(), members: classic.member_count() });
         }
         let subscribed = self.subscribed(group);
-        let positions = self.positions.get(group);
+        let offsets = self.offsets.get(group);
         let (mut records, mut stay) = (Vec::new(), BTreeSet::new());
         for TopicPartitions { topic, partitions } in parts {
             // If the subscriptions cannot be parsed, treat every topic as subscribed.
@@ -109,7 +109,7 @@ impl Coordinator {
             }
             for partition in partitions {
                 let part = Part { topic: self.interned(topic), partition: *partition };
-                if positions.is_some_and(|positions| positions.contains_key(&part)) {
+                if offsets.is_some_and(|offsets| offsets.contains_key(&part)) {
                     records.push(records::write(&key(group, &part), None));
                 }
                 records.extend(self.pending_tombstones(group, Some(&part)));
@@ -117,7 +117,7 @@ impl Coordinator {
         }
         if !records.is_empty() && !self.has_members(group) {
             // Remember the group for a while after its last offset, so that deleting the offsets and then the group succeeds.
-            self.note_left(group);
+            self.note_emptied(group);
         }
         Ok((records, stay))
     }
@@ -141,7 +141,7 @@ impl Coordinator {
     }
 
     /// Returns the name of the group's type.
-    fn sort(&self, group: &str) -> &'static str {
+    fn group_type(&self, group: &str) -> &'static str {
         match group {
             _ if self.groups.contains_key(group) => "native",
             _ if self.consumer.contains_key(group) => "consumer",

@@ -20,7 +20,7 @@ pub struct Subscriber<'a> {
     /// Subscribed topics. Those that do not exist are ignored.
     pub topics: &'a BTreeSet<Arc<str>>,
     /// The member's previous target assignment.
-    pub had: &'a BTreeSet<Part>,
+    pub previous: &'a BTreeSet<Part>,
     /// Partitions that the member may currently own.
     pub holds: &'a BTreeSet<Part>,
 }
@@ -28,17 +28,17 @@ pub struct Subscriber<'a> {
 /// Assigns every partition of `topics` (name → partition count) that has a subscriber. Returns one set per member, in the order of `members`.
 #[must_use]
 pub fn assign(topics: &BTreeMap<Arc<str>, u32>, members: &[Subscriber<'_>]) -> Vec<BTreeSet<Part>> {
-    let mut board = Board::new(topics, members);
-    board.keep(members);
-    board.fill();
-    board.level();
-    board.into_parts()
+    let mut assignor = Assignor::new(topics, members);
+    assignor.keep(members);
+    assignor.fill();
+    assignor.balance();
+    assignor.into_parts()
 }
 
 /// Topic index and partition.
 type Slot = (usize, u32);
 
-struct Board<'a> {
+struct Assignor<'a> {
     names: Vec<&'a Arc<str>>,
     counts: Vec<u32>,
     /// Classes that subscribe to a topic.
@@ -52,11 +52,11 @@ struct Board<'a> {
     owned: Vec<BTreeMap<usize, BTreeSet<u32>>>,
     gained: Vec<BTreeMap<usize, BTreeSet<u32>>>,
     /// Per member: partitions previously assigned or currently owned. Assigning one of them is not a move.
-    home: Vec<BTreeSet<Slot>>,
+    sticky: Vec<BTreeSet<Slot>>,
     holder: BTreeMap<Slot, usize>,
 }
 
-impl<'a> Board<'a> {
+impl<'a> Assignor<'a> {
     fn new(topics: &'a BTreeMap<Arc<str>, u32>, members: &[Subscriber<'_>]) -> Self {
         let names: Vec<&Arc<str>> = topics.keys().collect();
         let number: BTreeMap<&str, usize> = names.iter().enumerate().map(|(i, name)| (&***name, i)).collect();
@@ -77,10 +77,10 @@ impl<'a> Board<'a> {
         }
         let slot = |p: &Part| number.get(&*p.topic).map(|t| (*t, p.partition));
         let mut holder = BTreeMap::new();
-        let mut home = Vec::new();
+        let mut sticky = Vec::new();
         for (m, member) in members.iter().enumerate() {
             holder.extend(member.holds.iter().filter_map(slot).map(|s| (s, m)));
-            home.push(member.had.iter().chain(member.holds).filter_map(slot).collect());
+            sticky.push(member.previous.iter().chain(member.holds).filter_map(slot).collect());
         }
         Self {
             names,
@@ -92,7 +92,7 @@ impl<'a> Board<'a> {
             owner: BTreeMap::new(),
             owned: vec![BTreeMap::new(); members.len()],
             gained: vec![BTreeMap::new(); members.len()],
-            home,
+            sticky,
             holder,
         }
     }
@@ -100,7 +100,7 @@ impl<'a> Board<'a> {
     fn keep(&mut self, members: &[Subscriber<'_>]) {
         let number: BTreeMap<&str, usize> = self.names.iter().enumerate().map(|(i, name)| (&***name, i)).collect();
         for (m, member) in members.iter().enumerate() {
-            for part in member.had {
+            for part in member.previous {
                 let Some(&t) = number.get(&*part.topic) else { continue };
                 let slot = (t, part.partition);
                 if part.partition < self.counts[t] && self.may_take(m, t) && !self.owner.contains_key(&slot) {
@@ -117,9 +117,9 @@ impl<'a> Board<'a> {
             .filter(|slot| !self.owner.contains_key(slot))
             .collect();
         // Assign partitions that still have an owner first, while its load is low; then those with the fewest subscribers.
-        free.sort_by_key(|slot| (!self.holder.contains_key(slot), self.takers(slot.0), *slot));
+        free.sort_by_key(|slot| (!self.holder.contains_key(slot), self.subscriber_count(slot.0), *slot));
         for slot in free {
-            let Some(least) = self.least(slot.0) else { continue };
+            let Some(least) = self.least_loaded(slot.0) else { continue };
             let holder = self.holder.get(&slot).copied();
             let m = holder.filter(|h| self.may_take(*h, slot.0) && self.load[*h] <= self.load[least]).unwrap_or(least);
             self.give(m, slot);
@@ -129,7 +129,7 @@ impl<'a> Board<'a> {
         }
     }
 
-    fn level(&mut self) {
+    fn balance(&mut self) {
         'again: loop {
             let mut starts: Vec<(usize, usize)> = self.by_load.iter().filter_map(|c| c.last().copied()).collect();
             starts.sort_unstable_by(|a, b| b.cmp(a));
@@ -137,9 +137,9 @@ impl<'a> Board<'a> {
                 if load < 2 {
                     return;
                 }
-                if let Some(way) = self.way_down(start) {
-                    for (from, topic, to) in way {
-                        self.pass(from, topic, to);
+                if let Some(path) = self.find_move_path(start) {
+                    for (from, topic, to) in path {
+                        self.move_partition(from, topic, to);
                     }
                     continue 'again;
                 }
@@ -149,9 +149,9 @@ impl<'a> Board<'a> {
     }
 
     /// Returns the shortest chain of moves from `start` to a member with at least two fewer partitions, as (from, topic, to), last move first.
-    fn way_down(&self, start: usize) -> Option<Vec<(usize, usize, usize)>> {
+    fn find_move_path(&self, start: usize) -> Option<Vec<(usize, usize, usize)>> {
         let mut reached = vec![false; self.by_load.len()];
-        let mut came: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
+        let mut predecessors: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(from) = queue.pop_front() {
             for &topic in self.owned[from].keys() {
@@ -161,19 +161,19 @@ impl<'a> Board<'a> {
                     }
                     let (least, to) = *self.by_load[c].first().expect("a class has members");
                     if least + 2 <= self.load[start] {
-                        let mut way = vec![(from, topic, to)];
+                        let mut path = vec![(from, topic, to)];
                         let mut at = from;
-                        while let Some(&(before, topic)) = came.get(&at) {
-                            way.push((before, topic, at));
+                        while let Some(&(before, topic)) = predecessors.get(&at) {
+                            path.push((before, topic, at));
                             at = before;
                         }
-                        return Some(way);
+                        return Some(path);
                     }
                     if reached.iter().all(|r| *r) {
                         return None;
                     }
                     for &(_, m) in self.by_load[c].iter().filter(|(_, m)| *m != start) {
-                        came.entry(m).or_insert((from, topic));
+                        predecessors.entry(m).or_insert((from, topic));
                         queue.push_back(m);
                     }
                 }
@@ -183,9 +183,9 @@ impl<'a> Board<'a> {
     }
 
     /// Moves one partition of `topic`. Prefers one that `to` had before, then one that has already moved, then the last.
-    fn pass(&mut self, from: usize, topic: usize, to: usize) {
-        let comes_home = self.home[to].range((topic, 0)..=(topic, u32::MAX)).find(|s| self.owner.get(s) == Some(&from));
-        let partition = comes_home
+    fn move_partition(&mut self, from: usize, topic: usize, to: usize) {
+        let returning = self.sticky[to].range((topic, 0)..=(topic, u32::MAX)).find(|s| self.owner.get(s) == Some(&from));
+        let partition = returning
             .map(|slot| slot.1)
             .or_else(|| self.gained[from].get(&topic).and_then(BTreeSet::last).copied())
             .or_else(|| self.owned[from].get(&topic).and_then(BTreeSet::last).copied())
@@ -193,7 +193,7 @@ impl<'a> Board<'a> {
         let slot = (topic, partition);
         self.take(from, slot);
         self.give(to, slot);
-        if !self.home[to].contains(&slot) {
+        if !self.sticky[to].contains(&slot) {
             self.gained[to].entry(topic).or_default().insert(partition);
         }
     }
@@ -228,11 +228,11 @@ impl<'a> Board<'a> {
         self.classes_of[topic].contains(&self.class[m])
     }
 
-    fn takers(&self, topic: usize) -> usize {
+    fn subscriber_count(&self, topic: usize) -> usize {
         self.classes_of[topic].iter().map(|c| self.by_load[*c].len()).sum()
     }
 
-    fn least(&self, topic: usize) -> Option<usize> {
+    fn least_loaded(&self, topic: usize) -> Option<usize> {
         self.classes_of[topic].iter().filter_map(|c| self.by_load[*c].first()).min().map(|(_, m)| *m)
     }
 

@@ -14,20 +14,20 @@ pub enum Refused {
         member: String,
     },
     /// The request's member epoch is stale or was never issued.
-    #[error("member {member} of group {group} has epoch {has}, but the request has epoch {said}")]
+    #[error("member {member} of group {group} has epoch {current}, but the request has epoch {received}")]
     FencedMember {
         /// Consumer group.
         group: String,
         /// Member.
         member: String,
         /// The current member epoch.
-        has: i64,
+        current: i64,
         /// The epoch in the request.
-        said: i64,
+        received: i64,
     },
     /// A newer commit of the same member came first.
     #[error("this member has already committed a newer offset for {topic}-{partition}")]
-    Overtaken {
+    Superseded {
         /// Its topic.
         topic: String,
         /// Its partition.
@@ -67,19 +67,19 @@ pub enum Refused {
     },
     /// The group's members use one of Kafka's group protocols.
     #[error("group {group} has members that use a Kafka group protocol")]
-    OtherSort {
+    WrongGroupType {
         /// Consumer group.
         group: String,
     },
     /// A field is invalid.
-    #[error("{what} must be {must}, but is {is}")]
+    #[error("{what} must be {must}, but is {actual}")]
     Invalid {
         /// The field.
         what: &'static str,
         /// The rule.
         must: String,
         /// The value received.
-        is: String,
+        actual: String,
     },
     /// A coordinator limit has been reached.
     #[error("the limit of {max} {what} has been reached")]
@@ -97,10 +97,10 @@ impl Refused {
     pub fn code(&self) -> Code {
         match self {
             Self::UnknownMember { .. } => Code::UnknownMember,
-            Self::FencedMember { .. } | Self::NotAssigned { .. } | Self::Overtaken { .. } => Code::FencedMember,
+            Self::FencedMember { .. } | Self::NotAssigned { .. } | Self::Superseded { .. } => Code::FencedMember,
             Self::UnknownPartition { .. } => Code::UnknownTopic,
             Self::UnknownGroup { .. } => Code::UnknownGroup,
-            Self::NotEmpty { .. } | Self::OtherSort { .. } => Code::GroupNotEmpty,
+            Self::NotEmpty { .. } | Self::WrongGroupType { .. } => Code::GroupNotEmpty,
             Self::Invalid { .. } => Code::InvalidArgument,
             Self::Full { .. } => Code::Overloaded,
         }
@@ -111,12 +111,12 @@ impl Refused {
     pub fn advice(&self) -> &'static str {
         match self {
             Self::UnknownMember { .. } | Self::FencedMember { .. } => "stop reading what was assigned, and join again with epoch 0",
-            Self::Overtaken { .. } => "the newer offset stays committed; no action is needed",
+            Self::Superseded { .. } => "the newer offset stays committed; no action is needed",
             Self::NotAssigned { .. } => "the new owner resumes from the last committed offset; no action is needed",
             Self::UnknownPartition { .. } => "fetch metadata; the topic may have been deleted",
             Self::UnknownGroup { .. } => "list the groups; a group exists while it has members or committed offsets",
             Self::NotEmpty { .. } => "stop its consumers first",
-            Self::OtherSort { .. } => "stop those consumers first, or use another group",
+            Self::WrongGroupType { .. } => "stop those consumers first, or use another group",
             Self::Invalid { .. } => "correct the request",
             Self::Full { .. } => "delete groups that are no longer needed",
         }

@@ -36,7 +36,7 @@ pub(super) struct Member {
     /// Partitions that the member may be consuming: `assigned` plus unacknowledged revocations.
     pub(super) may_own: BTreeSet<Part>,
     /// The epoch at which each partition was assigned, except those assigned on joining.
-    given: BTreeMap<Part, i64>,
+    assignment_epochs: BTreeMap<Part, i64>,
     deadline_ms: u64,
     timeout_ms: u64,
     revoking_since_ms: Option<u64>,
@@ -47,7 +47,7 @@ pub(super) struct Member {
 }
 
 /// A validated heartbeat.
-pub(super) struct Beat<'a> {
+pub(super) struct Heartbeat<'a> {
     pub(super) group: &'a str,
     pub(super) member: &'a str,
     /// 0 to join, else the last epoch received.
@@ -86,25 +86,25 @@ impl Member {
 
     /// Returns whether the member has owned `part` without interruption since `epoch` (compare KIP-1251).
     pub(super) fn may_own_since(&self, part: &Part, epoch: i64) -> bool {
-        self.may_own.contains(part) && self.given.get(part).is_none_or(|given| *given <= epoch)
+        self.may_own.contains(part) && self.assignment_epochs.get(part).is_none_or(|given| *given <= epoch)
     }
 }
 
 impl Group {
     /// Handles a heartbeat and returns the member id. `next_epoch` is the next unused epoch.
-    pub(super) fn beat(
+    pub(super) fn heartbeat(
         &mut self,
         now_ms: u64,
-        beat: Beat<'_>,
+        request: Heartbeat<'_>,
         topics: &BTreeMap<Arc<str>, u32>,
         next_epoch: &mut i64,
     ) -> Result<Arc<str>, Refused> {
-        let id = match self.members.get_key_value(beat.member) {
+        let id = match self.members.get_key_value(request.member) {
             Some((id, _)) => Arc::clone(id),
-            None if beat.epoch == 0 => self.join(&beat, topics),
-            None => return Err(unknown(beat.group, beat.member)),
+            None if request.epoch == 0 => self.join(&request, topics),
+            None => return Err(unknown(request.group, request.member)),
         };
-        self.listen(&id, &beat, topics)?;
+        self.apply_heartbeat(&id, &request, topics)?;
         let member = self.members.get_mut(&id).expect("found or joined above");
         member.deadline_ms = now_ms.saturating_add(member.timeout_ms);
         self.grant(&id, next_epoch);
@@ -134,7 +134,7 @@ impl Group {
     pub(super) fn assign(&mut self, topics: &BTreeMap<Arc<str>, u32>) {
         self.epoch += 1;
         let subscribers: Vec<Subscriber<'_>> =
-            self.members.values().map(|m| Subscriber { topics: &m.topics, had: &m.target, holds: &m.may_own }).collect();
+            self.members.values().map(|m| Subscriber { topics: &m.topics, previous: &m.target, holds: &m.may_own }).collect();
         let targets = assignor::assign(topics, &subscribers);
         for (member, target) in self.members.values_mut().zip(targets) {
             member.target = target;
@@ -143,21 +143,21 @@ impl Group {
     }
 
     /// Returns whether a heartbeat could increase memory use by adding a member or changing a subscription.
-    pub(super) fn would_grow(&self, beat: &Beat<'_>) -> bool {
-        self.members.get(beat.member).is_none_or(|member| member.topics != beat.topics)
+    pub(super) fn would_grow(&self, request: &Heartbeat<'_>) -> bool {
+        self.members.get(request.member).is_none_or(|member| member.topics != request.topics)
     }
 
     /// Returns the approximate number of members plus owned and assigned partitions.
-    pub(super) fn parts(&self) -> usize {
+    pub(super) fn entry_count(&self) -> usize {
         self.members.len() + 2 * self.holder.len()
     }
 
     /// `empty`, `stable` or `reconciling`.
     pub(super) fn state(&self) -> &'static str {
-        let settled = |m: &Member| m.assigned == m.target && m.may_own == m.assigned;
+        let is_reconciled = |m: &Member| m.assigned == m.target && m.may_own == m.assigned;
         match self.members.len() {
             0 => "empty",
-            _ if self.members.values().all(settled) => "stable",
+            _ if self.members.values().all(is_reconciled) => "stable",
             _ => "reconciling",
         }
     }
@@ -169,26 +169,26 @@ impl Group {
     }
 
     /// Returns whether any member subscribes to one of `topics`.
-    pub(super) fn wants_any(&self, topics: &BTreeSet<Arc<str>>) -> bool {
+    pub(super) fn subscribes_to_any(&self, topics: &BTreeSet<Arc<str>>) -> bool {
         self.members.values().any(|m| m.topics.intersection(topics).next().is_some())
     }
 
-    fn join(&mut self, beat: &Beat<'_>, topics: &BTreeMap<Arc<str>, u32>) -> Arc<str> {
-        let id: Arc<str> = beat.member.into();
+    fn join(&mut self, request: &Heartbeat<'_>, topics: &BTreeMap<Arc<str>, u32>) -> Arc<str> {
+        let id: Arc<str> = request.member.into();
         let member = Member {
             epoch: 0,
             joined: 0,
             seen: 0,
-            topics: beat.topics.clone(),
+            topics: request.topics.clone(),
             target: BTreeSet::new(),
             assigned: BTreeSet::new(),
             may_own: BTreeSet::new(),
-            given: BTreeMap::new(),
+            assignment_epochs: BTreeMap::new(),
             deadline_ms: 0,
-            timeout_ms: beat.timeout_ms,
+            timeout_ms: request.timeout_ms,
             revoking_since_ms: None,
-            client_id: beat.client_id.to_owned(),
-            host: beat.host.to_owned(),
+            client_id: request.client_id.to_owned(),
+            host: request.host.to_owned(),
             commits: RefCell::default(),
         };
         self.members.insert(Arc::clone(&id), member);
@@ -197,32 +197,32 @@ impl Group {
     }
 
     /// Applies the subscription and the acknowledged revocations of a heartbeat.
-    fn listen(&mut self, id: &Arc<str>, beat: &Beat<'_>, topics: &BTreeMap<Arc<str>, u32>) -> Result<(), Refused> {
+    fn apply_heartbeat(&mut self, id: &Arc<str>, request: &Heartbeat<'_>, topics: &BTreeMap<Arc<str>, u32>) -> Result<(), Refused> {
         let member = self.members.get_mut(id).expect("the caller has found it");
-        if beat.epoch == 0 {
+        if request.epoch == 0 {
             // A join, possibly retried or delayed, acknowledges nothing.
             return Ok(());
         }
-        if beat.epoch > member.epoch || beat.epoch < member.seen.max(member.joined) {
+        if request.epoch > member.epoch || request.epoch < member.seen.max(member.joined) {
             return Err(Refused::FencedMember {
-                group: beat.group.into(),
-                member: beat.member.into(),
-                has: member.epoch,
-                said: beat.epoch,
+                group: request.group.into(),
+                member: request.member.into(),
+                current: member.epoch,
+                received: request.epoch,
             });
         }
-        member.seen = beat.epoch;
-        member.timeout_ms = beat.timeout_ms;
-        member.host = beat.host.to_owned();
-        if beat.epoch == member.epoch {
-            let given_up = |p: &Part| !member.assigned.contains(p) && !beat.owned.contains(p);
-            for part in member.may_own.extract_if(.., |p| given_up(p)) {
-                member.given.remove(&part);
+        member.seen = request.epoch;
+        member.timeout_ms = request.timeout_ms;
+        member.host = request.host.to_owned();
+        if request.epoch == member.epoch {
+            let is_revoked = |p: &Part| !member.assigned.contains(p) && !request.owned.contains(p);
+            for part in member.may_own.extract_if(.., |p| is_revoked(p)) {
+                member.assignment_epochs.remove(&part);
                 self.holder.remove(&part);
             }
         }
-        if member.topics != beat.topics {
-            member.topics = beat.topics.clone();
+        if member.topics != request.topics {
+            member.topics = request.topics.clone();
             self.assign(topics);
         }
         Ok(())
@@ -238,7 +238,7 @@ impl Group {
         }
         for part in assigned.difference(&member.assigned) {
             if member.may_own.insert(part.clone()) && member.epoch != 0 {
-                member.given.insert(part.clone(), *next_epoch);
+                member.assignment_epochs.insert(part.clone(), *next_epoch);
             }
             self.holder.insert(part.clone(), Arc::clone(id));
         }
@@ -259,7 +259,7 @@ impl Group {
             assert!((1..=m.epoch).contains(&m.joined), "the join epoch of {id} is between 1 and its current epoch");
             assert!(m.assigned.is_subset(&m.may_own), "{id} may own all its assigned partitions");
             assert!(
-                m.given.iter().all(|(part, epoch)| m.may_own.contains(part) && *epoch <= m.epoch),
+                m.assignment_epochs.iter().all(|(part, epoch)| m.may_own.contains(part) && *epoch <= m.epoch),
                 "the assignment epochs of {id} cover only owned partitions and do not exceed its epoch"
             );
             assert!(m.assigned.is_subset(&m.target) || self.state() == "reconciling", "{id} has a pending revocation in a stable group");

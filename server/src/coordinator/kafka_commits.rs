@@ -12,8 +12,8 @@
 
 use super::{
     Commit, Coordinator,
-    classic::{Refused, Speaker, check_group, unknown},
-    positions::CommitTime,
+    classic::{Refused, MemberRef, check_group, unknown},
+    offsets::CommitTime,
     records::{self, Entry, Key, Pending, PendingKey},
     transactions::Times,
 };
@@ -26,28 +26,28 @@ impl Coordinator {
     pub fn commit_from_kafka(
         &mut self,
         now: Times,
-        speaker: &Speaker,
+        identity: &MemberRef,
         positions: Vec<Position>,
         retention_ms: Option<i64>,
     ) -> Result<Commit, Refused> {
-        self.check_committer(now, speaker, false)?;
-        let expires_ms = retention_ms.filter(|_| now.is_certain).map(|retention_ms| now.wall_ms.saturating_add(retention_ms));
-        Ok(self.commit_checked(CommitTime { at_ms: now.kept_since_ms(), expires_ms }, speaker, positions))
+        self.check_committer(now, identity, false)?;
+        let expires_ms = retention_ms.filter(|_| now.is_wall_trusted).map(|retention_ms| now.wall_ms.saturating_add(retention_ms));
+        Ok(self.commit_checked(CommitTime { at_ms: now.retention_start_ms(), expires_ms }, identity, positions))
     }
 
     /// Validates an offset commit that is part of a producer's transaction `number`, and returns the pending records to write.
     pub fn commit_in_transaction(
         &mut self,
         now: Times,
-        speaker: &Speaker,
+        identity: &MemberRef,
         positions: Vec<Position>,
         producer_id: u64,
         number: u32,
     ) -> Result<Commit, Refused> {
-        self.check_committer(now, speaker, true)?;
-        let mut commit = self.commit_checked(CommitTime { at_ms: now.kept_since_ms(), expires_ms: None }, speaker, positions);
+        self.check_committer(now, identity, true)?;
+        let mut commit = self.commit_checked(CommitTime { at_ms: now.retention_start_ms(), expires_ms: None }, identity, positions);
         for record in &mut commit.records {
-            if let Ok(Entry::Position(Key { group, topic, partition }, Some(value))) = records::read(&record.key, record.value.as_deref()) {
+            if let Ok(Entry::Offset(Key { group, topic, partition }, Some(value))) = records::read(&record.key, record.value.as_deref()) {
                 let key = PendingKey { group, topic, partition, producer_id };
                 *record = records::write_pending(&key, Some(&Pending { value, number }));
             }
@@ -55,29 +55,29 @@ impl Coordinator {
         Ok(commit)
     }
 
-    fn commit_checked(&self, time: CommitTime, speaker: &Speaker, positions: Vec<Position>) -> Commit {
-        let request = CommitOffsets { group: speaker.group.clone(), positions, ..CommitOffsets::default() };
+    fn commit_checked(&self, time: CommitTime, identity: &MemberRef, positions: Vec<Position>) -> Commit {
+        let request = CommitOffsets { group: identity.group.clone(), offsets: positions, ..CommitOffsets::default() };
         self.commit_by(time, &request, None)
     }
 
-    fn check_committer(&mut self, now: Times, speaker: &Speaker, in_transaction: bool) -> Result<(), Refused> {
-        check_group(&speaker.group)?;
-        let names_no_member = speaker.generation < 0 && speaker.member.is_empty() && speaker.instance.is_none();
-        if self.groups.contains_key(&speaker.group) {
-            return Err(unknown(&speaker.member));
+    fn check_committer(&mut self, now: Times, identity: &MemberRef, in_transaction: bool) -> Result<(), Refused> {
+        check_group(&identity.group)?;
+        let names_no_member = identity.generation < 0 && identity.member.is_empty() && identity.instance.is_none();
+        if self.groups.contains_key(&identity.group) {
+            return Err(unknown(&identity.member));
         }
         if in_transaction && names_no_member {
             return Ok(());
         }
-        if let Some(group) = self.consumer.get(&speaker.group) {
-            return group.knows(&speaker.member, speaker.generation);
+        if let Some(group) = self.consumer.get(&identity.group) {
+            return group.validate_member(&identity.member, identity.generation);
         }
-        let is_known = self.knows_group(&speaker.group);
-        match self.classic.get_mut(&speaker.group) {
-            Some(group) => group.may_commit(now.mono_ms, speaker, in_transaction),
-            None if speaker.generation < 0 => Ok(()),
-            None if is_known => Err(unknown(&speaker.member)),
-            None => Err(Refused::UnknownGroup { group: speaker.group.clone() }),
+        let is_known = self.knows_group(&identity.group);
+        match self.classic.get_mut(&identity.group) {
+            Some(group) => group.may_commit(now.mono_ms, identity, in_transaction),
+            None if identity.generation < 0 => Ok(()),
+            None if is_known => Err(unknown(&identity.member)),
+            None => Err(Refused::UnknownGroup { group: identity.group.clone() }),
         }
     }
 }

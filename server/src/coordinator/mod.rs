@@ -29,7 +29,7 @@ mod group;
 mod heartbeats;
 mod kafka_commits;
 pub mod pattern;
-mod positions;
+mod offsets;
 mod records;
 mod retention;
 mod shares;
@@ -39,13 +39,13 @@ pub mod transactions;
 
 pub use error::Refused;
 pub use group::{HEARTBEAT_MS, HEARTBEAT_WAITING_MS, REVOKE_MS_MAX};
-pub use positions::Commit;
+pub use offsets::Commit;
 pub use retention::Retention;
 
 use crate::keyed::{BadRecord, Record};
 use group::Group;
 use millpond_wire::messages::TopicPartitions;
-use positions::{GROUP_BYTES, POSITION_BYTES, Positions, key, position_bytes};
+use offsets::{GROUP_BYTES, OFFSET_BYTES, GroupOffsets, key, offset_bytes};
 use records::{Entry, Key};
 use retention::Usage;
 use std::{
@@ -63,7 +63,7 @@ pub const MEMBERS_MAX: usize = 20_000;
 /// Maximum number of topics that one member may subscribe to.
 pub const TOPICS_PER_MEMBER_MAX: usize = 1_000;
 /// Maximum number of offsets in one commit, whose records must fit into one batch.
-pub const POSITIONS_PER_COMMIT_MAX: usize = 1_000;
+pub const OFFSETS_PER_COMMIT_MAX: usize = 1_000;
 /// Maximum total metadata size of one commit, in bytes, so that it fits into one batch.
 pub const METADATA_PER_COMMIT_BYTES_MAX: usize = 256 * 1024;
 /// Longest name of a group, a member or a client, in bytes.
@@ -157,7 +157,7 @@ pub struct Coordinator {
     consumer: BTreeMap<String, consumer::Group>,
     /// KIP-848 records that need to be written.
     consumer_changed: BTreeSet<consumer::Changed>,
-    positions: BTreeMap<String, Positions>,
+    offsets: BTreeMap<String, GroupOffsets>,
     /// Pending transactional offsets, by group, partition and producer id.
     pending: BTreeMap<String, BTreeMap<(Part, u64), records::Pending>>,
     /// See [`Coordinator::ends`].
@@ -170,11 +170,11 @@ pub struct Coordinator {
     /// Committer and sequence number of non-member commits that are appended but not yet applied.
     written: BTreeMap<Key, (u64, u64)>,
     /// Estimated memory use of committed and pending offsets, in bytes.
-    positions_bytes: usize,
+    offsets_bytes: usize,
     /// Memory limit for members and offsets together, in bytes; unlimited by default.
     bytes_max: Option<usize>,
-    epochs_given: i64,
-    was_told_topics: bool,
+    last_epoch: i64,
+    is_loaded: bool,
     retention: Retention,
     usage: Usage,
     /// Per-user accounting of groups.
@@ -192,9 +192,9 @@ impl Coordinator {
     ///
     /// After a failover `base` is random and thus far from the previous coordinator's epochs. A request with an old epoch may still arrive after the member has rejoined.
     #[must_use]
-    pub fn with_epochs_after(given: u64) -> Self {
-        let epochs_given = i64::try_from(given.min(EPOCHS_AFTER_MAX)).expect("the constant fits");
-        Self { epochs_given, ..Self::default() }
+    pub fn with_epochs_after(base: u64) -> Self {
+        let last_epoch = i64::try_from(base.min(EPOCHS_AFTER_MAX)).expect("the constant fits");
+        Self { last_epoch, ..Self::default() }
     }
 
     /// Sets the approximate memory limit for members and offsets. Above it, requests that would add state are rejected.
@@ -208,30 +208,30 @@ impl Coordinator {
         let classic: usize = self.classic.values().map(|group| group.bytes).sum();
         let consumer: usize = self.consumer.values().map(|group| group.bytes).sum();
         let native: usize = self.groups.values().map(|group| group.bytes).sum();
-        let offsets = self.positions_bytes + self.positions.len() * GROUP_BYTES + self.usage.bytes();
+        let offsets = self.offsets_bytes + self.offsets.len() * GROUP_BYTES + self.usage.bytes();
         offsets + self.transactions_bytes + classic + consumer + native
     }
 
     /// Returns the number of groups with members plus the number of groups with committed offsets.
     #[must_use]
     pub fn groups(&self) -> usize {
-        self.groups.len() + self.classic.len() + self.consumer.len() + self.positions.len()
+        self.groups.len() + self.classic.len() + self.consumer.len() + self.offsets.len()
     }
 
     /// Returns an upper bound on the members, owned partitions and offsets of any one group. Classic member metadata counts as the number of offsets of equal size.
     #[must_use]
     pub fn largest(&self) -> usize {
-        let positions = self.positions.values().map(BTreeMap::len).max().unwrap_or(0);
-        let classic = self.classic.values().map(|group| group.people() + group.bytes / POSITION_BYTES).max().unwrap_or(0);
-        let consumer = self.consumer.values().map(consumer::Group::parts).max().unwrap_or(0);
-        positions + self.groups.values().map(Group::parts).max().unwrap_or(0).max(classic).max(consumer)
+        let offsets = self.offsets.values().map(BTreeMap::len).max().unwrap_or(0);
+        let classic = self.classic.values().map(|group| group.member_count() + group.bytes / OFFSET_BYTES).max().unwrap_or(0);
+        let consumer = self.consumer.values().map(consumer::Group::entry_count).max().unwrap_or(0);
+        offsets + self.groups.values().map(Group::entry_count).max().unwrap_or(0).max(classic).max(consumer)
     }
 
     fn bytes_left(&self) -> usize {
         self.bytes_max.map_or(usize::MAX, |max| max.saturating_sub(self.bytes()))
     }
 
-    fn full_of_bytes(&self) -> Full {
+    fn memory_limit_error(&self) -> Full {
         Full { what: "bytes for members and committed offsets", max: self.bytes_max.unwrap_or(usize::MAX) }
     }
 
@@ -243,25 +243,25 @@ impl Coordinator {
     pub fn set_topics(&mut self, topics: BTreeMap<Arc<str>, TopicView>) -> Vec<Record> {
         let names: BTreeSet<Arc<str>> = self.topics.keys().chain(topics.keys()).cloned().collect();
         let changed: BTreeSet<Arc<str>> = names.into_iter().filter(|name| self.topics.get(name) != topics.get(name)).collect();
-        let was_told = std::mem::replace(&mut self.was_told_topics, true);
+        let was_loaded = std::mem::replace(&mut self.is_loaded, true);
         self.counts = topics.iter().map(|(name, view)| (Arc::clone(name), view.partitions)).collect();
         let before = std::mem::replace(&mut self.topics, topics);
-        for group in self.groups.values_mut().filter(|g| g.wants_any(&changed)) {
+        for group in self.groups.values_mut().filter(|g| g.subscribes_to_any(&changed)) {
             group.assign(&self.counts);
         }
-        if !was_told || !changed.is_empty() {
+        if !was_loaded || !changed.is_empty() {
             self.consumer_topics_changed();
         }
         let id = |topics: &BTreeMap<Arc<str>, TopicView>, name| topics.get(name).map(|view| view.topic_id);
         let gone = changed.iter().filter(|name| id(&before, *name).is_some_and(|i| id(&self.topics, *name) != Some(i)));
         let gone: Vec<&Arc<str>> = gone.collect();
-        if was_told && gone.is_empty() {
+        if was_loaded && gone.is_empty() {
             return Vec::new();
         }
-        let hit = |part: &Part| !was_told || gone.contains(&&part.topic);
+        let hit = |part: &Part| !was_loaded || gone.contains(&&part.topic);
         let mut tombstones = Vec::new();
-        for (group, positions) in &self.positions {
-            let stale = positions.iter().filter(|(part, value)| hit(part) && !self.is_current(part, value));
+        for (group, offsets) in &self.offsets {
+            let stale = offsets.iter().filter(|(part, value)| hit(part) && !self.is_current(part, value));
             tombstones.extend(stale.map(|(part, _)| records::write(&key(group, part), None)));
         }
         tombstones
@@ -277,7 +277,7 @@ impl Coordinator {
             }
         }
         let left: Vec<String> = self.groups.extract_if(.., |_, group| group.members.is_empty()).map(|(name, _)| name).collect();
-        left.iter().for_each(|name| self.note_left(name));
+        left.iter().for_each(|name| self.note_emptied(name));
         expired.extend(self.expire_classic(now_ms));
         expired.extend(self.expire_consumers(now_ms));
         self.review_shares(now_ms);
@@ -287,7 +287,7 @@ impl Coordinator {
     /// Applies one record of `__consumer_offsets`. A `None` value is a tombstone.
     pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), BadRecord> {
         match records::read(key, value)? {
-            Entry::Position(key, value) => self.apply_position(key, value),
+            Entry::Offset(key, value) => self.apply_offset(key, value),
             Entry::Group(name, stored) => self.apply_group(name, stored),
             Entry::Epoch(name, stored) => self.apply_epoch(name, stored),
             Entry::Member(name, id, stored) => return self.apply_member(key, name, &id, stored),
@@ -303,10 +303,10 @@ impl Coordinator {
         for (name, group) in &self.groups {
             assert!(!group.members.is_empty(), "empty group {name} was not removed");
             group.check(&self.counts);
-            assert!(group.members.values().all(|m| m.epoch <= self.epochs_given), "{name}: a member has an epoch that was never issued");
+            assert!(group.members.values().all(|m| m.epoch <= self.last_epoch), "{name}: a member has an epoch that was never issued");
         }
         for (name, group) in &self.classic {
-            assert!(!group.is_over(), "empty group {name} was not removed");
+            assert!(!group.is_dead(), "empty group {name} was not removed");
             assert!(!self.groups.contains_key(name), "{name} has more than one group type");
             group.check();
         }
@@ -315,14 +315,14 @@ impl Coordinator {
             assert!(!self.groups.contains_key(name) && !self.classic.contains_key(name), "{name} has more than one group type");
             group.check(&self.topics);
         }
-        let positions = self.positions.values().flat_map(BTreeMap::values).map(|value| position_bytes(value));
-        let pending = self.pending.values().flat_map(BTreeMap::values).map(|pending| position_bytes(&pending.value));
-        assert_eq!(positions.chain(pending).sum::<usize>(), self.positions_bytes, "the memory accounting of offsets is exact");
-        assert!(self.positions.values().all(|p| !p.is_empty()), "empty offset maps are removed");
+        let offsets = self.offsets.values().flat_map(BTreeMap::values).map(|value| offset_bytes(value));
+        let pending = self.pending.values().flat_map(BTreeMap::values).map(|pending| offset_bytes(&pending.value));
+        assert_eq!(offsets.chain(pending).sum::<usize>(), self.offsets_bytes, "the memory accounting of offsets is exact");
+        assert!(self.offsets.values().all(|p| !p.is_empty()), "empty offset maps are removed");
     }
 
     /// Checks that a member can be added to a group of size `members`, or to a new group if `None`.
-    fn check_room(&self, members: Option<usize>) -> Result<(), Full> {
+    fn check_capacity(&self, members: Option<usize>) -> Result<(), Full> {
         let full = |what, max| Err(Full { what, max });
         match members {
             None if self.groups_with_members() >= GROUPS_MAX => full("groups", GROUPS_MAX),
@@ -338,7 +338,7 @@ impl Coordinator {
 
     /// Returns the number of members across all groups.
     fn members(&self) -> usize {
-        let classic: usize = self.classic.values().map(classic::Group::people).sum();
+        let classic: usize = self.classic.values().map(classic::Group::member_count).sum();
         let consumer: usize = self.consumer.values().map(|g| g.members.len()).sum();
         classic + consumer + self.groups.values().map(|g| g.members.len()).sum::<usize>()
     }
@@ -352,14 +352,14 @@ impl Coordinator {
 fn check_name(what: &'static str, name: &str) -> Result<(), Refused> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         let must = format!("1 to {NAME_BYTES_MAX} bytes long");
-        return Err(Refused::Invalid { what, must, is: format!("{} bytes", name.len()) });
+        return Err(Refused::Invalid { what, must, actual: format!("{} bytes", name.len()) });
     }
     Ok(())
 }
 
 fn at_most(what: &'static str, is: usize, max: usize) -> Result<(), Refused> {
     if is > max {
-        return Err(Refused::Invalid { what, must: format!("at most {max}"), is: is.to_string() });
+        return Err(Refused::Invalid { what, must: format!("at most {max}"), actual: is.to_string() });
     }
     Ok(())
 }

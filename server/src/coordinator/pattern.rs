@@ -12,7 +12,7 @@ const COMPILED_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// [`Refused::TooLong`] and [`Refused::Pattern`].
-pub fn whole(pattern: &str) -> Result<Regex, Refused> {
+pub fn compile_anchored(pattern: &str) -> Result<Regex, Refused> {
     if pattern.len() > BYTES_MAX {
         return Err(Refused::TooLong { what: "a pattern", max: BYTES_MAX });
     }

@@ -135,7 +135,7 @@ pub(super) struct Pending {
 /// A decoded record. A missing value is a tombstone.
 pub(super) enum Entry {
     /// A committed offset.
-    Position(Key, Option<Value>),
+    Offset(Key, Option<Value>),
     /// A classic group's newest generation.
     Group(String, Option<StoredGroup>),
     /// The epoch of a KIP-848 group.
@@ -205,7 +205,7 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<Entry, BadRecord>
             Ok(Entry::Usage(group, read_value(key, value)?))
         }
         Some(&PENDING_KEY_VERSION) => Ok(Entry::Pending(parse(key, PENDING_KEY_VERSION, key)?, read_value(key, value)?)),
-        _ => Ok(Entry::Position(parse(key, VERSION, key)?, read_value(key, value)?)),
+        _ => Ok(Entry::Offset(parse(key, VERSION, key)?, read_value(key, value)?)),
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
     Coordinator,
     classic::{self, GROUP_RECORD_BYTES_MAX},
     consumer, key,
-    positions::Positions,
+    offsets::GroupOffsets,
     records::{self, StoredUsage, Value},
 };
 use crate::keyed::Record;
@@ -16,10 +16,10 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of offsets scanned per pass. `EXPIRE_MAX` limits those expired per pass.
-const LOOK_MAX: usize = 10_000;
+const SCAN_MAX: usize = 10_000;
 const EXPIRE_MAX: usize = 1_000;
 /// Time for which a group without members and offsets is remembered, like Kafka's `offsets.retention.check.interval.ms`.
-const KNOWN_MS: i64 = 600_000;
+const EMPTY_GROUP_RETENTION_MS: i64 = 600_000;
 /// Estimated memory per usage entry, in bytes.
 const USAGE_BYTES: usize = 128;
 const DAY_MS: i64 = 24 * 3_600 * 1_000;
@@ -89,11 +89,11 @@ impl Coordinator {
 
     /// Returns whether the group exists or existed recently.
     pub(super) fn knows_group(&self, group: &str) -> bool {
-        self.has_members(group) || self.positions.contains_key(group) || self.pending.contains_key(group) || self.usage.knows(group)
+        self.has_members(group) || self.offsets.contains_key(group) || self.pending.contains_key(group) || self.usage.knows(group)
     }
 
     /// Records that a group which just became empty was in use. [`Coordinator::expire_offsets`] later records the time.
-    pub(super) fn note_left(&mut self, group: &str) {
+    pub(super) fn note_emptied(&mut self, group: &str) {
         if !self.usage.in_use.contains(group) {
             self.usage.change(group, Some(StoredUsage { empty_since_ms: None }));
         }
@@ -127,16 +127,16 @@ impl Coordinator {
     pub fn expire_offsets(&mut self, now_ms: i64) -> Vec<Record> {
         self.note_usage(now_ms);
         self.forget_empty_groups(now_ms);
-        let (mut records, mut looked, mut bytes) = (Vec::<Record>::new(), 0, 0);
+        let (mut records, mut scanned, mut bytes) = (Vec::<Record>::new(), 0, 0);
         let from = std::mem::take(&mut self.usage.next_offsets);
         let mut next = None;
-        'groups: for (name, positions) in self.positions.range(from..) {
-            if looked >= LOOK_MAX {
+        'groups: for (name, offsets) in self.offsets.range(from..) {
+            if scanned >= SCAN_MAX {
                 next = Some(name.clone());
                 break;
             }
-            looked += positions.len();
-            for record in self.expired_of(now_ms, name, positions) {
+            scanned += offsets.len();
+            for record in self.expired_of(now_ms, name, offsets) {
                 bytes += record.key.len() + record.value.as_ref().map_or(0, Bytes::len);
                 if records.len() >= EXPIRE_MAX || !records.is_empty() && bytes > GROUP_RECORD_BYTES_MAX {
                     // The rest of the group follows in the next batch.
@@ -150,11 +150,11 @@ impl Coordinator {
         records
     }
 
-    fn expired_of<'a>(&'a self, now_ms: i64, name: &'a str, positions: &'a Positions) -> impl Iterator<Item = Record> + 'a {
+    fn expired_of<'a>(&'a self, now_ms: i64, name: &'a str, offsets: &'a GroupOffsets) -> impl Iterator<Item = Record> + 'a {
         let is_rebalancing = self.classic.get(name).is_some_and(classic::Group::is_rebalancing);
         let subscribed = self.subscribed(name).filter(|_| !is_rebalancing);
         let empty_since_ms = self.usage.empty_since.get(name).copied().unwrap_or(i64::MIN);
-        let unused = positions.iter().filter(move |(part, _)| subscribed.as_ref().is_some_and(|topics| !topics.contains(&*part.topic)));
+        let unused = offsets.iter().filter(move |(part, _)| subscribed.as_ref().is_some_and(|topics| !topics.contains(&*part.topic)));
         unused.filter_map(move |(part, value)| {
             if value.committed_ms == 0 {
                 // The commit time is unknown, for example in a record from an older version. Retention starts now.
@@ -181,9 +181,9 @@ impl Coordinator {
     fn forget_empty_groups(&mut self, now_ms: i64) {
         let from = std::mem::take(&mut self.usage.next_empty);
         let mut some = self.usage.empty_since.range(from..);
-        let is_used = |name: &str| self.positions.contains_key(name) || self.pending.contains_key(name);
-        let looked = some.by_ref().take(LOOK_MAX);
-        let gone = looked.filter(|(name, since_ms)| since_ms.saturating_add(KNOWN_MS) <= now_ms && !is_used(name));
+        let is_used = |name: &str| self.offsets.contains_key(name) || self.pending.contains_key(name);
+        let scanned = some.by_ref().take(SCAN_MAX);
+        let gone = scanned.filter(|(name, since_ms)| since_ms.saturating_add(EMPTY_GROUP_RETENTION_MS) <= now_ms && !is_used(name));
         let gone: Vec<String> = gone.map(|(name, _)| name.clone()).collect();
         let next = some.next().map(|(name, _)| name.clone()).unwrap_or_default();
         self.usage.next_empty = next;
@@ -192,7 +192,7 @@ impl Coordinator {
 
     /// Applies a usage record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_usage(&mut self, group: &str, stored: Option<StoredUsage>) {
-        if !self.was_told_topics {
+        if !self.is_loaded {
             self.usage.set(group, stored);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A group belongs to the first user that used it since the coordinator started. There is no limit until half of the memory or of the maximum group count is in use. Beyond that, a user with a quarter or more of either cannot create groups. Existing groups keep working, because their members must be able to commit.
 
-use super::{Coordinator, GROUP_BYTES, GROUPS_MAX, classic::Refused, positions::position_bytes};
+use super::{Coordinator, GROUP_BYTES, GROUPS_MAX, classic::Refused, offsets::offset_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum number of new groups between recounts of per-user usage.
@@ -73,10 +73,10 @@ impl Coordinator {
 
     /// Returns the estimated memory use of a group, in bytes.
     fn bytes_of(&self, group: &str) -> usize {
-        let positions =
-            self.positions.get(group).map_or(0, |all| all.values().map(|value| position_bytes(value)).sum::<usize>() + GROUP_BYTES);
+        let offsets =
+            self.offsets.get(group).map_or(0, |all| all.values().map(|value| offset_bytes(value)).sum::<usize>() + GROUP_BYTES);
         let classic = self.classic.get(group).map_or(0, |group| group.bytes);
         let consumer = self.consumer.get(group).map_or(0, |group| group.bytes);
-        positions + classic + consumer + self.groups.get(group).map_or(0, |group| group.bytes)
+        offsets + classic + consumer + self.groups.get(group).map_or(0, |group| group.bytes)
     }
 }

@@ -8,10 +8,10 @@ use super::{kafka, login::Login, signal::Signal};
 use crate::{
     kafka::wire::Request,
     metrics::RequestKind,
-    node::{budget::Held, config::FETCH_BYTES_MAX, produce::Outcome},
+    node::{budget::MemoryPermit, config::FETCH_BYTES_MAX, produce::Outcome},
 };
 use bytes::Bytes;
-use millpond_runtime::{Nanos, Rt, Shown};
+use millpond_runtime::{Nanos, Rt, TransportSecurity};
 use millpond_wire::messages::Kind;
 use std::{
     cell::{Cell, RefCell},
@@ -21,7 +21,7 @@ use std::{
 };
 
 /// Maximum unsent responses per connection; reading pauses at the limit.
-pub(super) const ANSWERS_MAX: usize = 1024;
+pub(super) const RESPONSES_MAX: usize = 1024;
 
 /// Maximum memory of a connection's unsent responses, in bytes; reading pauses at the limit.
 pub(super) const QUEUED_BYTES_MAX: usize = 128 * 1024;
@@ -30,7 +30,7 @@ pub(super) const QUEUED_BYTES_MAX: usize = 128 * 1024;
 pub(super) const LONG_BYTES: usize = 4 * 1024;
 
 /// Memory overhead per queued response, in bytes.
-const ANSWER_BYTES: usize = 256;
+const RESPONSE_OVERHEAD_BYTES: usize = 256;
 /// Kafka's principal for unauthenticated clients.
 pub(super) const ANONYMOUS: &str = "User:ANONYMOUS";
 /// Memory charged per produced batch until the response is sent, in bytes.
@@ -64,7 +64,7 @@ impl Queued {
 
 /// A connection's protocol, detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Speaks {
+pub(super) enum Protocol {
     /// The native protocol.
     Native,
     /// The Kafka protocol.
@@ -72,7 +72,7 @@ pub(super) enum Speaks {
 }
 
 /// A request that executes when it reaches the head of the queue.
-pub(super) enum Asked {
+pub(super) enum DeferredRequest {
     /// A native request.
     Native {
         /// Correlation id.
@@ -87,7 +87,7 @@ pub(super) enum Asked {
 }
 
 /// Protocol-specific data needed to encode a produce response.
-pub(super) enum Told {
+pub(super) enum ProduceContext {
     /// The native protocol.
     Native {
         /// Correlation id.
@@ -96,11 +96,11 @@ pub(super) enum Told {
         throttle_ms: u32,
     },
     /// The Kafka protocol.
-    Kafka(Box<kafka::produce::Told>),
+    Kafka(Box<kafka::produce::ResponseContext>),
 }
 
 /// An entry of the response queue.
-pub(super) enum Answer<R: Rt> {
+pub(super) enum PendingResponse<R: Rt> {
     /// An encoded response.
     Ready {
         /// Request kind.
@@ -113,26 +113,26 @@ pub(super) enum Answer<R: Rt> {
     /// Batches that were appended, or are on their way.
     Produced {
         /// Data for encoding the response.
-        told: Told,
+        context: ProduceContext,
         /// When the request was fully received.
         began: Nanos,
         /// One per batch; mostly one.
         outcomes: Outcomes<R>,
         /// Memory permit, if the request has many batches.
-        held: Option<Held>,
+        permit: Option<MemoryPermit>,
     },
     /// A request that has not executed yet.
     Deferred {
         /// The request.
-        asked: Asked,
+        request: DeferredRequest,
         /// When the request was fully received.
         began: Nanos,
         /// Memory permit, if the request is large.
-        held: Option<Held>,
+        permit: Option<MemoryPermit>,
     },
 }
 
-impl Asked {
+impl DeferredRequest {
     /// Bytes of the message.
     pub(super) fn bytes(&self) -> usize {
         match self {
@@ -142,16 +142,16 @@ impl Asked {
     }
 }
 
-impl<R: Rt> Answer<R> {
+impl<R: Rt> PendingResponse<R> {
     /// Memory charged for this entry, in bytes.
     fn cost(&self) -> usize {
         let more = match self {
             Self::Ready { frame, .. } => frame.len(),
-            Self::Produced { outcomes, held: None, .. } => outcomes.len() * OUTCOME_BYTES,
-            Self::Deferred { asked, held: None, .. } => asked.bytes(),
+            Self::Produced { outcomes, permit: None, .. } => outcomes.len() * OUTCOME_BYTES,
+            Self::Deferred { request, permit: None, .. } => request.bytes(),
             Self::Produced { .. } | Self::Deferred { .. } => 0,
         };
-        ANSWER_BYTES + more
+        RESPONSE_OVERHEAD_BYTES + more
     }
 }
 
@@ -191,7 +191,7 @@ pub(super) struct Conn<R: Rt> {
     pub(super) id: u64,
     pub(super) peer: SocketAddr,
     /// Transport security and certificate kind, set once the connection is open.
-    pub(super) shown: Cell<Shown>,
+    pub(super) transport_security: Cell<TransportSecurity>,
     /// Authentication progress.
     pub(super) login: RefCell<Login>,
     /// The principal; `User:ANONYMOUS` if unauthenticated.
@@ -199,20 +199,20 @@ pub(super) struct Conn<R: Rt> {
     /// When it was accepted.
     pub(super) opened: Nanos,
     /// Whether a valid first request has been received.
-    pub(super) greeted: Cell<bool>,
+    pub(super) handshake_done: Cell<bool>,
     /// The peer's node id from its `Hello`; 0 for a client.
     pub(super) from_node: Cell<u64>,
     /// Kafka fetch session, if any. Taken out while a fetch executes.
     pub(super) session: RefCell<Option<kafka::sessions::Session>>,
     /// From the `Hello`.
     pub(super) client_id: RefCell<Rc<str>>,
-    pub(super) answers: RefCell<VecDeque<Answer<R>>>,
+    pub(super) responses: RefCell<VecDeque<PendingResponse<R>>>,
     /// Memory of responses that are queued, being built or being sent, in bytes.
     cost: Cell<usize>,
     /// Deferred requests that are queued or being carried out.
     deferred: Cell<usize>,
     /// The part of `cost` that has been dequeued but not sent yet.
-    cost_leaving: Cell<usize>,
+    cost_dequeued: Cell<usize>,
     queued: Rc<Queued>,
     /// Size limit of the next fetch response, in bytes.
     fetch_bytes: Cell<usize>,
@@ -223,7 +223,7 @@ pub(super) struct Conn<R: Rt> {
     /// Wakes the writer when a response is queued or the reader has ended.
     pub(super) work: Signal,
     /// Wakes the reader when queue capacity is freed or the connection's state changes.
-    pub(super) poke: Signal,
+    pub(super) wake_reader: Signal,
     /// Interrupts the writer.
     pub(super) killed: Signal,
     /// Set once the reader queues no more responses.
@@ -241,9 +241,9 @@ pub(super) struct Conn<R: Rt> {
     /// When the writer started sending the current chunk.
     pub(super) sending: Cell<Nanos>,
     /// Time until which reading is paused because the client exceeded its quota.
-    pub(super) silent_until: Cell<Nanos>,
+    pub(super) throttled_until: Cell<Nanos>,
     /// Whether the receive buffer is large and can be released when idle.
-    pub(super) roomy: Cell<bool>,
+    pub(super) has_large_buffer: Cell<bool>,
     /// The producer that writes transactions on this connection, once its coordinator has confirmed it.
     pub(super) transactional: RefCell<Option<TransactionalProducer>>,
     /// The group for which [`Front::check_share`](super::Front::check_share) succeeded last.
@@ -264,24 +264,24 @@ impl<R: Rt> Conn<R> {
         Self {
             id,
             peer,
-            shown: Cell::new(Shown::Plain),
+            transport_security: Cell::new(TransportSecurity::Plain),
             login: RefCell::default(),
             opened: now,
-            greeted: Cell::new(false),
+            handshake_done: Cell::new(false),
             from_node: Cell::new(0),
             session: RefCell::default(),
             client_id: RefCell::new(Rc::from("")),
             principal: RefCell::new(Rc::from(ANONYMOUS)),
-            answers: RefCell::default(),
+            responses: RefCell::default(),
             cost: Cell::new(0),
             deferred: Cell::new(0),
-            cost_leaving: Cell::new(0),
+            cost_dequeued: Cell::new(0),
             queued,
             fetch_bytes: Cell::new(FETCH_BYTES_FIRST),
             blocked: Cell::new(0),
             charged: Cell::new(false),
             work: Signal::default(),
-            poke: Signal::default(),
+            wake_reader: Signal::default(),
             killed: Signal::default(),
             ended: Cell::new(false),
             dead: Cell::new(false),
@@ -290,8 +290,8 @@ impl<R: Rt> Conn<R> {
             receiving: Cell::new(0),
             partial: Cell::new((0, 0)),
             sending: Cell::new(0),
-            silent_until: Cell::new(0),
-            roomy: Cell::new(false),
+            throttled_until: Cell::new(0),
+            has_large_buffer: Cell::new(false),
             transactional: RefCell::default(),
             checked_group: RefCell::default(),
             tasks: Cell::new(2),
@@ -299,14 +299,14 @@ impl<R: Rt> Conn<R> {
     }
 
     /// Queues a response and wakes the writer if the queue was empty.
-    pub(super) fn push(&self, answer: Answer<R>) {
-        self.add_cost(answer.cost() as isize);
-        if matches!(answer, Answer::Deferred { .. }) {
+    pub(super) fn push(&self, response: PendingResponse<R>) {
+        self.add_cost(response.cost() as isize);
+        if matches!(response, PendingResponse::Deferred { .. }) {
             self.deferred.set(self.deferred.get() + 1);
         }
-        let mut answers = self.answers.borrow_mut();
-        answers.push_back(answer);
-        if answers.len() == 1 {
+        let mut responses = self.responses.borrow_mut();
+        responses.push_back(response);
+        if responses.len() == 1 {
             self.work.set();
         }
     }
@@ -320,45 +320,45 @@ impl<R: Rt> Conn<R> {
     /// Whether the response queue is at one of its limits.
     pub(super) fn is_full(&self) -> bool {
         let over = self.queued.bytes.get() > self.queued.max && self.cost.get() > 0;
-        over || self.answers.borrow().len() >= ANSWERS_MAX || self.cost.get() > QUEUED_BYTES_MAX
+        over || self.responses.borrow().len() >= RESPONSES_MAX || self.cost.get() > QUEUED_BYTES_MAX
     }
 
     /// Whether no deferred request is queued or executing.
-    pub(super) fn defers_nothing(&self) -> bool {
+    pub(super) fn has_no_deferred(&self) -> bool {
         self.deferred.get() == 0
     }
 
     /// Blocks the reader until `ready` returns true or the connection is dead.
-    pub(super) async fn wait_room(&self, now: Nanos, may: impl Fn(&Self) -> bool) {
-        while !may(self) && !self.dead.get() {
+    pub(super) async fn wait_for_capacity(&self, now: Nanos, ready: impl Fn(&Self) -> bool) {
+        while !ready(self) && !self.dead.get() {
             self.blocked.set(now.max(1));
-            self.poke.wait().await;
+            self.wake_reader.wait().await;
         }
         self.blocked.set(0);
     }
 
     /// Dequeues the next response. Its memory stays charged until [`Conn::sent`].
-    pub(super) fn pop(&self) -> Option<Answer<R>> {
-        let answer = self.answers.borrow_mut().pop_front();
-        if let Some(answer) = &answer {
-            self.cost_leaving.set(self.cost_leaving.get() + answer.cost());
+    pub(super) fn pop(&self) -> Option<PendingResponse<R>> {
+        let response = self.responses.borrow_mut().pop_front();
+        if let Some(response) = &response {
+            self.cost_dequeued.set(self.cost_dequeued.get() + response.cost());
         }
-        answer
+        response
     }
 
     /// Records that a deferred request has finished executing.
-    pub(super) fn carried_out(&self) {
+    pub(super) fn finish_deferred(&self) {
         self.deferred.set(self.deferred.get() - 1);
         if self.blocked.get() != 0 {
-            self.poke.set();
+            self.wake_reader.set();
         }
     }
 
     /// Releases the memory of all dequeued responses and wakes a blocked reader.
     pub(super) fn sent(&self) {
-        self.add_cost(-(self.cost_leaving.take() as isize));
+        self.add_cost(-(self.cost_dequeued.take() as isize));
         if self.blocked.get() != 0 {
-            self.poke.set();
+            self.wake_reader.set();
         }
     }
 
@@ -368,7 +368,7 @@ impl<R: Rt> Conn<R> {
     }
 
     /// Adapts the fetch limit after sending `bytes` bytes in `took` ns.
-    pub(super) fn took(&self, bytes: usize, took: Nanos) {
+    pub(super) fn record_send(&self, bytes: usize, took: Nanos) {
         let allowed = self.fetch_bytes.get();
         if took > SLOW_NS {
             self.fetch_bytes.set((allowed / 4).max(FETCH_BYTES_FIRST));
@@ -380,7 +380,7 @@ impl<R: Rt> Conn<R> {
     /// Closes the connection without sending pending responses.
     pub(super) fn kill(&self) {
         self.dead.set(true);
-        self.poke.set();
+        self.wake_reader.set();
         self.killed.set();
     }
 
@@ -391,20 +391,20 @@ impl<R: Rt> Conn<R> {
     }
 
     /// Marks the connection as authenticated as `user`.
-    pub(super) fn know(&self, user: &str) {
+    pub(super) fn set_user(&self, user: &str) {
         self.login.replace(Login::Done);
         self.principal.replace(format!("User:{user}").into());
     }
 
     /// Returns the authenticated user; `None` for nodes and unauthenticated clients.
     pub(super) fn user(&self) -> Option<String> {
-        let is_user = self.shown.get() != Shown::Node && self.is_known();
+        let is_user = self.transport_security.get() != TransportSecurity::Node && self.is_authenticated();
         is_user.then(|| self.principal.borrow().trim_start_matches("User:").to_owned())
     }
 
     /// Whether the peer has authenticated as a user or a node.
-    pub(super) fn is_known(&self) -> bool {
-        self.shown.get() == Shown::Node || matches!(&*self.login.borrow(), Login::Done)
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.transport_security.get() == TransportSecurity::Node || matches!(&*self.login.borrow(), Login::Done)
     }
 
     /// Returns the client id.
@@ -413,9 +413,9 @@ impl<R: Rt> Conn<R> {
     }
 
     /// Pauses reading for `ms` milliseconds.
-    pub(super) fn silence(&self, now: Nanos, ms: u32) {
+    pub(super) fn throttle(&self, now: Nanos, ms: u32) {
         if ms > 0 {
-            self.silent_until.set(self.silent_until.get().max(now + u64::from(ms) * 1_000_000));
+            self.throttled_until.set(self.throttled_until.get().max(now + u64::from(ms) * 1_000_000));
         }
     }
 }

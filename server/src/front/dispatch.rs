@@ -1,18 +1,18 @@
 //! Dispatches native frames: produced batches are appended immediately; other requests are deferred through the response queue.
 
 use super::{
-    Front,
-    conn::{Answer, Asked, Conn, LONG_BYTES, OUTCOME_BYTES, Outcomes, Told},
-    login::{self, Failed},
-    rights,
+    Frontend,
+    conn::{PendingResponse, DeferredRequest, Conn, LONG_BYTES, OUTCOME_BYTES, Outcomes, ProduceContext},
+    login::{self, LoginError},
+    authorization,
 };
 use crate::{
-    node::{learning, produce::Outcome},
+    node::{catching_up, produce::Outcome},
     quota::Direction,
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::Header;
-use millpond_runtime::{Nanos, Rt, Shown};
+use millpond_runtime::{Nanos, Rt, TransportSecurity};
 use millpond_wire::{
     VERSION,
     frame::{Flags, Frame, FrameError, HEAD_BYTES, encode},
@@ -26,7 +26,7 @@ const META_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum top-level fields per message. A field takes as little as two bytes encoded and many times that decoded.
 const PARTS_MAX: usize = 10_000 + 100;
 /// Fraction of the receive buffer (numerator, denominator) below which a batch is copied. Otherwise it would pin the whole buffer while being charged only for its own size.
-pub(super) const KEPT_PART: (usize, usize) = (3, 4);
+pub(super) const COPY_THRESHOLD: (usize, usize) = (3, 4);
 /// Maximum batches per request.
 pub(super) const BATCHES_MAX: usize = 1_024;
 /// Batch count above which a request holds its own memory permit until the response is sent.
@@ -37,7 +37,7 @@ pub(super) const CLIENT_ID_BYTES_MAX: usize = 255;
 /// Whether the connection stays open after a frame.
 pub(super) enum Flow {
     /// Keep reading.
-    Go,
+    Continue,
     /// Send this frame and close.
     Refuse(Kind, Bytes),
 }
@@ -77,7 +77,7 @@ pub(super) fn parts(mut meta: &[u8]) -> usize {
 }
 
 /// Handles one frame that arrived in a receive buffer of `buffer_bytes` bytes.
-pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, frame: Frame, now: Nanos, buffer_bytes: usize) -> Flow {
+pub(super) async fn dispatch<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, frame: Frame, now: Nanos, buffer_bytes: usize) -> Flow {
     if frame.flags != Flags::REQUEST {
         return refuse(&frame, &bad_request("expected a request, received a reply"));
     }
@@ -92,9 +92,9 @@ pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, fr
     }
     match frame.kind {
         Kind::Hello => return hello(front, conn, &frame, now),
-        _ if !conn.greeted.get() => return refuse(&frame, &bad_request("the first request of a connection must be a Hello")),
+        _ if !conn.handshake_done.get() => return refuse(&frame, &bad_request("the first request of a connection must be a Hello")),
         Kind::Login => return log_in(front, conn, &frame, now).await,
-        _ if front.is_stranger(conn) => {
+        _ if front.needs_authentication(conn) => {
             let message = "authentication is required, and this client is not authenticated";
             return refuse(
                 &frame,
@@ -103,35 +103,35 @@ pub(super) async fn dispatch<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, fr
         }
         kind if kind.is_for_nodes() && !may_be_node(front, conn) => {
             let message = format!("a {kind:?} request is only allowed between nodes, and this connection is not authenticated as a node");
-            fail(front, conn, &frame, now, &Failure::new(Code::BadRequest, message, NO_NODE));
+            fail(front, conn, &frame, now, &Failure::new(Code::BadRequest, message, NODE_AUTH_ADVICE));
         }
         // Produce is exempt: a node that is catching up still accepts batches for partitions it leads.
-        kind if front.core.cluster.learning.get() && kind.is_for_clients() && kind != Kind::Produce && conn.from_node.get() == 0 => {
-            fail(front, conn, &frame, now, &learning());
+        kind if front.core.cluster.catching_up.get() && kind.is_for_clients() && kind != Kind::Produce && conn.from_node.get() == 0 => {
+            fail(front, conn, &frame, now, &catching_up());
         }
         Kind::Produce => produce(front, conn, frame, now, buffer_bytes).await,
         Kind::Ping => {
             let reply = encode(Kind::Ping, Flags::REPLY, frame.correlation, &Pong { wall_ms: front.core.rt.wall_ms() }, 0);
-            conn.push(Answer::Ready { kind: Kind::Ping.into(), began: now, frame: reply });
+            conn.push(PendingResponse::Ready { kind: Kind::Ping.into(), began: now, frame: reply });
         }
         kind if !frame.payload.is_empty() => {
             let failure = bad_request(format!("a {kind:?} request with {} bytes behind its message", frame.payload.len()));
             fail(front, conn, &frame, now, &failure);
         }
         kind => {
-            let held = if frame.meta.len() > LONG_BYTES {
-                conn.wait_room(now, Conn::defers_nothing).await;
-                Some(front.long.take(frame.meta.len()).await)
+            let permit = if frame.meta.len() > LONG_BYTES {
+                conn.wait_for_capacity(now, Conn::has_no_deferred).await;
+                Some(front.large_requests.take(frame.meta.len()).await)
             } else {
                 None
             };
             // Copy, to avoid pinning the receive buffer.
             let meta = Bytes::copy_from_slice(&frame.meta);
-            let asked = Asked::Native { correlation: frame.correlation, kind, meta };
-            conn.push(Answer::Deferred { asked, began: now, held });
+            let request = DeferredRequest::Native { correlation: frame.correlation, kind, meta };
+            conn.push(PendingResponse::Deferred { request, began: now, permit });
         }
     }
-    Flow::Go
+    Flow::Continue
 }
 
 fn refuse(frame: &Frame, failure: &Failure) -> Flow {
@@ -139,21 +139,21 @@ fn refuse(frame: &Frame, failure: &Failure) -> Flow {
 }
 
 /// Queues a failure response and keeps the connection open.
-fn fail<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos, failure: &Failure) {
+fn fail<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos, failure: &Failure) {
     front.core.counters.borrow_mut().count_error(failure.code());
     let reply = encode(frame.kind, Flags::FAILURE, frame.correlation, failure, 0);
-    conn.push(Answer::Ready { kind: frame.kind.into(), began: now, frame: reply });
+    conn.push(PendingResponse::Ready { kind: frame.kind.into(), began: now, frame: reply });
 }
 
 /// Advice for a peer that is not authenticated as a node.
-const NO_NODE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of --tls-node-ca has signed";
+const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that the authority of --tls-node-ca has signed";
 
 /// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only with a node certificate.
-pub(super) fn may_be_node<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> bool {
-    !(front.core.config.tls || front.core.config.authenticate) || conn.shown.get() == Shown::Node
+pub(super) fn may_be_node<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> bool {
+    !(front.core.config.tls || front.core.config.authenticate) || conn.transport_security.get() == TransportSecurity::Node
 }
 
-fn hello<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
+fn hello<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
     let hello: Hello = match frame.message() {
         Ok(hello) => hello,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
@@ -168,11 +168,11 @@ fn hello<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> 
     }
     if hello.from_node != 0 && !may_be_node(front, conn) {
         let message = format!("the peer claims to be node {} but presented no node certificate", hello.from_node);
-        return refuse(frame, &Failure::new(Code::BadRequest, message, NO_NODE));
+        return refuse(frame, &Failure::new(Code::BadRequest, message, NODE_AUTH_ADVICE));
     }
     tracing::debug!(peer = %conn.peer, client = hello.client_id, software = hello.software, "client handshake");
     *conn.client_id.borrow_mut() = Rc::from(hello.client_id.as_str());
-    conn.greeted.set(true);
+    conn.handshake_done.set(true);
     conn.from_node.set(hello.from_node);
     let core = &front.core;
     let welcome = Welcome {
@@ -184,19 +184,19 @@ fn hello<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> 
         frame_bytes_max: front.frame_bytes_max as u32,
     };
     let reply = encode(Kind::Hello, Flags::REPLY, frame.correlation, &welcome, 0);
-    conn.push(Answer::Ready { kind: Kind::Hello.into(), began: now, frame: reply });
-    Flow::Go
+    conn.push(PendingResponse::Ready { kind: Kind::Hello.into(), began: now, frame: reply });
+    Flow::Continue
 }
 
 /// Handles one authentication step. A failure closes the connection.
-async fn log_in<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
+async fn log_in<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
     let Login { mechanism, message } = match frame.message() {
         Ok(login) => login,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
     };
-    if front.core.cluster.learning.get() {
+    if front.core.cluster.catching_up.get() {
         // The user credentials may be stale too.
-        return refuse(frame, &learning());
+        return refuse(frame, &catching_up());
     }
     if !mechanism.is_empty() && (mechanism == login::PLAIN || !login::choose(conn, &mechanism)) {
         let mechanism: String = mechanism.chars().take(64).collect();
@@ -204,21 +204,21 @@ async fn log_in<R: Rt>(front: &Front<R>, conn: &Conn<R>, frame: &Frame, now: Nan
             Failure::new(Code::Unauthenticated, format!("mechanism {mechanism} is not supported here"), "log in by SCRAM-SHA-512 or SCRAM-SHA-256");
         return refuse(frame, &failure);
     }
-    match login::say(front, conn, &message).await {
+    match login::advance(front, conn, &message).await {
         Ok(response) => {
             let reply = encode(Kind::Login, Flags::REPLY, frame.correlation, &LoginReply { message: response.into() }, 0);
-            conn.push(Answer::Ready { kind: Kind::Login.into(), began: now, frame: reply });
-            Flow::Go
+            conn.push(PendingResponse::Ready { kind: Kind::Login.into(), began: now, frame: reply });
+            Flow::Continue
         }
-        Err(Failed::OutOfTurn) => refuse(frame, &bad_request("unexpected login message: no authentication exchange is in progress")),
-        Err(Failed::Refused(refused)) => {
+        Err(LoginError::IllegalState) => refuse(frame, &bad_request("unexpected login message: no authentication exchange is in progress")),
+        Err(LoginError::Refused(refused)) => {
             let advice = "give the name and the password of a user; `millpond user list` names them";
             refuse(frame, &Failure::new(Code::Unauthenticated, format!("authentication failed: {refused}"), advice))
         }
     }
 }
 
-async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Frame, now: Nanos, buffer_bytes: usize) {
+async fn produce<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut frame: Frame, now: Nanos, buffer_bytes: usize) {
     let message: Produce = match frame.message() {
         Ok(message) => message,
         Err(error) => return fail(front, conn, &frame, now, &bad_request(error.to_string())),
@@ -235,14 +235,14 @@ async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Fra
     let Ok(acks) = Acks::try_from(message.acks) else {
         return fail(front, conn, &frame, now, &bad_request(format!("acks {} are unknown", message.acks)));
     };
-    if let Err(failure) = rights::check_produce(front, conn, message.batches.iter().map(|batch| &*batch.topic)) {
+    if let Err(failure) = authorization::check_produce(front, conn, message.batches.iter().map(|batch| &*batch.topic)) {
         return fail(front, conn, &frame, now, &failure);
     }
     let core = &front.core;
     let throttle_ms = front.charge(conn, now, Direction::Produce, declared);
-    let held = if message.batches.len() > BATCHES_FEW {
-        conn.wait_room(now, Conn::defers_nothing).await;
-        Some(front.long.take(message.batches.len() * OUTCOME_BYTES).await)
+    let permit = if message.batches.len() > BATCHES_FEW {
+        conn.wait_for_capacity(now, Conn::has_no_deferred).await;
+        Some(front.large_requests.take(message.batches.len() * OUTCOME_BYTES).await)
     } else {
         None
     };
@@ -253,7 +253,7 @@ async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Fra
     let mut one = None;
     for batch in &message.batches {
         let mut bytes = payload.split_to(batch.len as usize);
-        if bytes.len() * KEPT_PART.1 < buffer_bytes * KEPT_PART.0 {
+        if bytes.len() * COPY_THRESHOLD.1 < buffer_bytes * COPY_THRESHOLD.0 {
             bytes = BytesMut::from(&bytes[..]);
         }
         let outcome = match Header::parse(&bytes) {
@@ -273,6 +273,6 @@ async fn produce<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut frame: Fra
     }
     if acks != Acks::None {
         let outcomes = one.map_or(Outcomes::Many(outcomes), Outcomes::One);
-        conn.push(Answer::Produced { told: Told::Native { correlation, throttle_ms }, began: now, outcomes, held });
+        conn.push(PendingResponse::Produced { context: ProduceContext::Native { correlation, throttle_ms }, began: now, outcomes, permit });
     }
 }

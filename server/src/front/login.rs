@@ -6,9 +6,9 @@
 //!
 //! With `--authenticate`, no other request is served before authentication completes.
 
-use super::{Front, conn::Conn};
-use crate::security::{self, Credential, Mechanism, Refused, Scram, Strangers};
-use millpond_runtime::{Rt, Shown};
+use super::{Frontend, conn::Conn};
+use crate::security::{self, Credential, Mechanism, ScramError, Scram, FakeCredentials};
+use millpond_runtime::{Rt, TransportSecurity};
 use std::collections::BTreeMap;
 
 /// SASL name of the PLAIN mechanism.
@@ -19,9 +19,9 @@ pub(super) const PLAIN: &str = "PLAIN";
 pub(super) enum Login {
     /// Authentication has not started.
     #[default]
-    Nobody,
+    Initial,
     /// The client has chosen a mechanism.
-    Chosen(Way),
+    Chosen(SaslMechanism),
     /// A SCRAM challenge has been sent.
     Challenged(Box<Scram>),
     /// Authentication failed.
@@ -32,14 +32,14 @@ pub(super) enum Login {
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum SaslMechanism {
     /// PLAIN: the client sends its password.
     Plain,
     /// SCRAM: the client proves that it knows the password.
     Scram(Mechanism),
 }
 
-impl Way {
+impl SaslMechanism {
     /// Returns the SASL name.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -50,29 +50,29 @@ impl Way {
 
     /// Returns the mechanisms available on a connection. PLAIN requires TLS.
     pub(super) fn all<R: Rt>(conn: &Conn<R>) -> impl Iterator<Item = Self> + use<R> {
-        let plain = (conn.shown.get() != Shown::Plain).then_some(Self::Plain);
+        let plain = (conn.transport_security.get() != TransportSecurity::Plain).then_some(Self::Plain);
         Mechanism::ALL.into_iter().map(Self::Scram).chain(plain)
     }
 }
 
 /// Error of an authentication step.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum LoginError {
     /// No mechanism was chosen, or the exchange has already ended.
-    OutOfTurn,
+    IllegalState,
     /// The credentials are wrong or the message is malformed.
-    Refused(Refused),
+    Refused(ScramError),
 }
 
-impl From<Refused> for Failed {
-    fn from(refused: Refused) -> Self {
+impl From<ScramError> for LoginError {
+    fn from(refused: ScramError) -> Self {
         Self::Refused(refused)
     }
 }
 
 /// Selects the mechanism. Returns false if it is not available.
 pub(super) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
-    let chosen = Way::all(conn).find(|way| way.name() == name);
+    let chosen = SaslMechanism::all(conn).find(|way| way.name() == name);
     if let Some(way) = chosen
         && !matches!(&*conn.login.borrow(), Login::Refused)
     {
@@ -82,22 +82,22 @@ pub(super) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
 }
 
 /// Processes one authentication message and returns the server's response.
-pub(super) async fn say<R: Rt>(front: &Front<R>, conn: &Conn<R>, message: &[u8]) -> Result<Vec<u8>, Failed> {
+pub(super) async fn advance<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, message: &[u8]) -> Result<Vec<u8>, LoginError> {
     let step = match conn.login.replace(Login::Refused) {
-        Login::Chosen(Way::Scram(mechanism)) => begin(front, mechanism, message),
-        Login::Challenged(scram) => scram.finish(message).map(|(user, said)| Step::Known(user, said)),
-        Login::Chosen(Way::Plain) => plain(front, message).await.map(|user| Step::Known(user, Vec::new())),
-        Login::Nobody | Login::Refused | Login::Done => return Err(Failed::OutOfTurn),
+        Login::Chosen(SaslMechanism::Scram(mechanism)) => begin(front, mechanism, message),
+        Login::Challenged(scram) => scram.finish(message).map(|(user, response)| Step::Authenticated(user, response)),
+        Login::Chosen(SaslMechanism::Plain) => plain(front, message).await.map(|user| Step::Authenticated(user, Vec::new())),
+        Login::Initial | Login::Refused | Login::Done => return Err(LoginError::IllegalState),
     };
     match step {
-        Ok(Step::Asked(scram, said)) => {
+        Ok(Step::Challenge(scram, response)) => {
             conn.login.replace(Login::Challenged(scram));
-            Ok(said)
+            Ok(response)
         }
-        Ok(Step::Known(user, said)) => {
+        Ok(Step::Authenticated(user, response)) => {
             tracing::debug!(peer = %conn.peer, user, "client authenticated");
-            conn.know(&user);
-            Ok(said)
+            conn.set_user(&user);
+            Ok(response)
         }
         Err(refused) => {
             front.core.counters.borrow_mut().logins_refused += 1;
@@ -110,55 +110,55 @@ pub(super) async fn say<R: Rt>(front: &Front<R>, conn: &Conn<R>, message: &[u8])
 /// Result of one successful step.
 enum Step {
     /// The exchange continues with this challenge.
-    Asked(Box<Scram>, Vec<u8>),
+    Challenge(Box<Scram>, Vec<u8>),
     /// The user is authenticated; holds the user name and the server's final message.
-    Known(String, Vec<u8>),
+    Authenticated(String, Vec<u8>),
 }
 
-fn begin<R: Rt>(front: &Front<R>, mechanism: Mechanism, message: &[u8]) -> Result<Step, Refused> {
+fn begin<R: Rt>(front: &Frontend<R>, mechanism: Mechanism, message: &[u8]) -> Result<Step, ScramError> {
     let catalog = front.core.catalog.borrow();
     let find = |user: &str| catalog.credential(user, mechanism).cloned();
-    let (scram, said) = Scram::begin(mechanism, message, &security::nonce(), &strangers(front, mechanism), find)?;
-    Ok(Step::Asked(Box::new(scram), said))
+    let (scram, response) = Scram::begin(mechanism, message, &security::nonce(), &fake_credentials(front, mechanism), find)?;
+    Ok(Step::Challenge(Box::new(scram), response))
 }
 
 /// Returns the source of fake credentials for unknown users, with iteration counts taken from real ones.
-fn strangers<R: Rt>(front: &Front<R>, mechanism: Mechanism) -> Strangers {
+fn fake_credentials<R: Rt>(front: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
     let catalog = front.core.catalog.borrow();
-    front.core.config.strangers.among(catalog.users().filter_map(|(_, kept)| kept.get(&mechanism)).map(|credential| credential.iterations))
+    front.core.config.fake_credentials.with_iterations(catalog.users().filter_map(|(_, kept)| kept.get(&mechanism)).map(|credential| credential.iterations))
 }
 
 /// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
-async fn plain<R: Rt>(front: &Front<R>, message: &[u8]) -> Result<String, Refused> {
-    let text = std::str::from_utf8(message).map_err(|_| Refused::Malformed("it is not UTF-8"))?;
+async fn plain<R: Rt>(front: &Frontend<R>, message: &[u8]) -> Result<String, ScramError> {
+    let text = std::str::from_utf8(message).map_err(|_| ScramError::Malformed("it is not UTF-8"))?;
     let mut parts = text.split('\0');
     let (Some(acts_for), Some(user), Some(password), None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
-        return Err(Refused::Malformed("expected three fields separated by zero bytes"));
+        return Err(ScramError::Malformed("expected three fields separated by zero bytes"));
     };
     if !acts_for.is_empty() && acts_for != user {
-        return Err(Refused::OtherUser);
+        return Err(ScramError::OtherUser);
     }
     if user.is_empty() || user.len() > security::USER_BYTES_MAX || password.len() > security::PASSWORD_BYTES_MAX {
-        return Err(Refused::Wrong);
+        return Err(ScramError::InvalidCredentials);
     }
-    let (mechanism, credential, known) = kept(front, user);
+    let (mechanism, credential, known) = credential_or_fake(front, user);
     let password = password.to_owned();
     let check = move || security::check_password(&credential, mechanism, password.as_bytes());
     // Treat a panic in the job as a wrong password.
     let right = front.core.rt.offload("check a password", check).await.unwrap_or(false);
-    if right && known { Ok(user.to_owned()) } else { Err(Refused::Wrong) }
+    if right && known { Ok(user.to_owned()) } else { Err(ScramError::InvalidCredentials) }
 }
 
 /// Returns a user's mechanism and credential, or fake ones, and whether the user exists.
-fn kept<R: Rt>(front: &Front<R>, user: &str) -> (Mechanism, Credential, bool) {
+fn credential_or_fake<R: Rt>(front: &Frontend<R>, user: &str) -> (Mechanism, Credential, bool) {
     let catalog = front.core.catalog.borrow();
     let found = Mechanism::ALL.into_iter().find_map(|mechanism| Some((mechanism, catalog.credential(user, mechanism)?.clone(), true)));
     found.unwrap_or_else(|| {
         // Use the mechanism of a real user, so that timing does not reveal whether this one exists.
         let preferred = |kept: &BTreeMap<Mechanism, Credential>| Mechanism::ALL.into_iter().find(|mechanism| kept.contains_key(mechanism));
         let mechanisms: Vec<Mechanism> = catalog.users().filter_map(|(_, kept)| preferred(kept)).collect();
-        let pick = front.core.config.strangers.number_of(&format!("mechanism {user}")) as usize % mechanisms.len().max(1);
+        let pick = front.core.config.fake_credentials.keyed_hash(&format!("mechanism {user}")) as usize % mechanisms.len().max(1);
         let mechanism = mechanisms.get(pick).copied().unwrap_or(Mechanism::ScramSha512);
-        (mechanism, strangers(front, mechanism).credential(mechanism, user), false)
+        (mechanism, fake_credentials(front, mechanism).credential(mechanism, user), false)
     })
 }

@@ -24,15 +24,15 @@
 
 mod conn;
 mod dispatch;
-mod intake;
+mod receive_buffer;
 mod kafka;
-mod lane;
+mod overflow;
 mod login;
 mod reader;
 mod requests;
-mod rights;
+mod authorization;
 mod signal;
-mod sweep;
+mod timeouts;
 mod writer;
 
 use crate::{
@@ -40,8 +40,8 @@ use crate::{
     quota::Direction,
 };
 use conn::{Conn, Queued};
-use lane::Lane;
-use millpond_runtime::{Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, Share};
+use overflow::OverflowPool;
+use millpond_runtime::{Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, SchedulingClass};
 use millpond_wire::{
     frame::{Flags, encode},
     messages::{Code, Failure, Kind},
@@ -57,21 +57,21 @@ use std::{
 use writer::Writer;
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Poll interval while draining connections at shutdown.
-const DRAIN_LOOK: Duration = Duration::from_millis(5);
+const DRAIN_POLL: Duration = Duration::from_millis(5);
 
 /// Connections allowed above the maximum while evicted ones are closing.
 const CLOSING_MAX: usize = 16;
 
 /// Maximum frame size before a required authentication, in bytes.
-const STRANGER_FRAME_BYTES_MAX: usize = 64 * 1024;
+const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 * 1024;
 
 /// Size of a frame's length prefix.
 const LEN_BYTES: usize = 4;
 
 /// The frontend of one core.
-pub struct Front<R: Rt> {
+pub struct Frontend<R: Rt> {
     core: Rc<Core<R>>,
     conns: RefCell<BTreeMap<u64, Rc<Conn<R>>>>,
     next_conn: Cell<u64>,
@@ -83,11 +83,11 @@ pub struct Front<R: Rt> {
     /// Maximum frame size, in bytes, excluding the length prefix.
     frame_bytes_max: usize,
     /// Memory for receive buffers.
-    arriving: Pool,
+    receiving: Pool,
     /// Reserve for frames that do not fit in that pool, so that one can always complete.
-    lane: Rc<Lane>,
+    overflow: Rc<OverflowPool>,
     /// Memory for large queued requests.
-    long: Pool,
+    large_requests: Pool,
     /// Memory for Kafka fetch sessions.
     sessions: Pool,
     /// Memory accounting for unsent responses.
@@ -95,17 +95,17 @@ pub struct Front<R: Rt> {
 }
 
 /// The two sockets of a core, bound and not yet served.
-pub struct Bound<R: Rt> {
+pub struct Listeners<R: Rt> {
     all: R::Listener,
     own: R::Listener,
 }
 
-impl<R: Rt> Bound<R> {
+impl<R: Rt> Listeners<R> {
     /// Binds a core's shared and dedicated sockets.
     ///
     /// The dedicated socket is exclusive, which detects a second server: both could bind the shared port and would split the clients.
     pub async fn bind(rt: &R, all: SocketAddr, own: SocketAddr) -> Result<Self, IoError> {
-        Ok(Self { all: rt.listen(all).await?, own: rt.listen_alone(own).await? })
+        Ok(Self { all: rt.listen(all).await?, own: rt.listen_exclusive(own).await? })
     }
 
     /// Returns the shared port and the dedicated port.
@@ -114,29 +114,29 @@ impl<R: Rt> Bound<R> {
     }
 }
 
-impl<R: Rt> Front<R> {
+impl<R: Rt> Frontend<R> {
     /// Starts serving on a core's sockets. `ports` lists the dedicated ports of all cores.
-    pub fn serve(core: &Rc<Core<R>>, bound: Bound<R>, ports: Arc<[u16]>) -> Rc<Self> {
+    pub fn serve(core: &Rc<Core<R>>, bound: Listeners<R>, ports: Arc<[u16]>) -> Rc<Self> {
         let plan = &core.plan;
         let front = Rc::new(Self {
             core: Rc::clone(core),
             conns: RefCell::default(),
             next_conn: Cell::new(0),
             port: bound.ports().0,
-            connections_max: core.config.connections_per_core(ports.len(), usize::from(core.identity.homes)),
+            connections_max: core.config.connections_per_core(ports.len(), usize::from(core.identity.log_dirs)),
             ports,
             frame_bytes_max: plan.frame_bytes_max(),
-            arriving: Pool::new(plan.arriving - plan.frame_bytes_max()),
-            lane: Rc::new(Lane::new(plan.frame_bytes_max() + LEN_BYTES)),
-            long: Pool::new(plan.queued / 2),
+            receiving: Pool::new(plan.receiving - plan.frame_bytes_max()),
+            overflow: Rc::new(OverflowPool::new(plan.frame_bytes_max() + LEN_BYTES)),
+            large_requests: Pool::new(plan.queued / 2),
             sessions: Pool::new(plan.sessions),
             queued: Rc::new(Queued::new(plan.queued / 2)),
         });
         for listener in [bound.all, bound.own] {
             let here = Rc::clone(&front);
-            core.rt.spawn("accept", Share::Serve, async move { here.accept(listener).await });
+            core.rt.spawn("accept", SchedulingClass::Serve, async move { here.accept(listener).await });
         }
-        sweep::start(&front);
+        timeouts::start(&front);
         front
     }
 
@@ -149,16 +149,16 @@ impl<R: Rt> Front<R> {
             let accepted = futures_lite::future::or(stopping, async { Some(listener.accept().await) }).await;
             match accepted {
                 None => return,
-                Some(Ok(conn)) => self.take(conn),
+                Some(Ok(conn)) => self.add_connection(conn),
                 Some(Err(error)) => {
                     tracing::warn!(core = self.core.id().0, %error, "a connection could not be accepted");
-                    self.core.rt.sleep(ACCEPT_AGAIN).await;
+                    self.core.rt.sleep(ACCEPT_RETRY).await;
                 }
             }
         }
     }
 
-    fn take(self: &Rc<Self>, socket: R::Conn) {
+    fn add_connection(self: &Rc<Self>, socket: R::Conn) {
         let peer = socket.peer();
         if self.conns.borrow().len() >= self.connections_max && !self.close_oldest_unauthenticated() {
             self.core.counters.borrow_mut().connections_refused += 1;
@@ -166,7 +166,7 @@ impl<R: Rt> Front<R> {
             let failure = Failure::new(Code::Overloaded, message, "close some, connect to another core, or give the server more --memory")
                 .retry_after(1_000);
             let (read, mut write) = socket.split();
-            self.core.rt.spawn("refuse", Share::Serve, async move {
+            self.core.rt.spawn("refuse", SchedulingClass::Serve, async move {
                 // It is small and the socket is new: this does not wait.
                 let _ = write.send(&[encode(Kind::Hello, Flags::FAILURE, 0, &failure, 0)]).await;
                 write.shutdown();
@@ -188,15 +188,15 @@ impl<R: Rt> Front<R> {
             match front.open(&shared, socket).await {
                 Some(socket) => {
                     let (read, write) = socket.split();
-                    front.write(Rc::clone(&shared), Writer::new(write));
+                    front.spawn_writer(Rc::clone(&shared), Writer::new(write));
                     reader::run(&front, &shared, read).await;
                 }
                 // No writer task was started; count it as ended.
-                None => front.left(&shared),
+                None => front.task_ended(&shared),
             }
-            front.left(&shared);
+            front.task_ended(&shared);
         });
-        self.core.rt.spawn("read", Share::Serve, reading);
+        self.core.rt.spawn("read", SchedulingClass::Serve, reading);
     }
 
     /// Evicts the oldest connection that has sent no valid request or has not completed a required authentication, so that such connections cannot lock out others. Returns false if there is none or too many are already closing.
@@ -205,7 +205,7 @@ impl<R: Rt> Front<R> {
         if conns.len() >= self.connections_max + CLOSING_MAX {
             return false;
         }
-        let oldest = conns.values().find(|conn| !conn.dead.get() && (!conn.greeted.get() || self.is_stranger(conn)));
+        let oldest = conns.values().find(|conn| !conn.dead.get() && (!conn.handshake_done.get() || self.needs_authentication(conn)));
         if let Some(conn) = oldest {
             self.core.counters.borrow_mut().connections_refused += 1;
             conn.kill();
@@ -218,16 +218,16 @@ impl<R: Rt> Front<R> {
         let opened = async { Some(socket.open().await) };
         let ended = async {
             while !self.core.stopping.get() && !conn.dead.get() {
-                conn.poke.wait().await;
+                conn.wake_reader.wait().await;
             }
             None
         };
         match futures_lite::future::or(opened, ended).await? {
             Ok(socket) => {
-                conn.shown.set(socket.shown());
+                conn.transport_security.set(socket.transport_security());
                 let Some(name) = socket.name() else { return Some(socket) };
                 if let Some(user) = self.core.config.security.principals.user(&name) {
-                    conn.know(&user);
+                    conn.set_user(&user);
                     return Some(socket);
                 }
                 self.core.counters.borrow_mut().logins_refused += 1;
@@ -243,39 +243,39 @@ impl<R: Rt> Front<R> {
     }
 
     /// Spawns the writer task in the writer's current scheduling class.
-    fn write(self: &Rc<Self>, conn: Rc<Conn<R>>, writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>) {
-        let (front, share) = (Rc::clone(self), writer.share());
+    fn spawn_writer(self: &Rc<Self>, conn: Rc<Conn<R>>, writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>) {
+        let (front, class) = (Rc::clone(self), writer.class());
         let writing = Box::pin(async move {
             match writer::run(&front, &conn, writer).await {
-                Some(writer) => front.write(conn, writer),
-                None => front.left(&conn),
+                Some(writer) => front.spawn_writer(conn, writer),
+                None => front.task_ended(&conn),
             }
         });
-        self.core.rt.spawn("write", share, writing);
+        self.core.rt.spawn("write", class, writing);
     }
 
     /// Whether the client must still authenticate before it is served.
-    fn is_stranger(&self, conn: &Conn<R>) -> bool {
-        self.core.config.authenticate && !conn.is_known()
+    fn needs_authentication(&self, conn: &Conn<R>) -> bool {
+        self.core.config.authenticate && !conn.is_authenticated()
     }
 
     /// Maximum frame size for this client, in bytes, excluding the length prefix.
     fn frame_bytes_max_of(&self, conn: &Conn<R>) -> usize {
-        if self.is_stranger(conn) { STRANGER_FRAME_BYTES_MAX.min(self.frame_bytes_max) } else { self.frame_bytes_max }
+        if self.needs_authentication(conn) { UNAUTHENTICATED_FRAME_BYTES_MAX.min(self.frame_bytes_max) } else { self.frame_bytes_max }
     }
 
     /// Charges bytes to the client's quota and pauses reading if it is exceeded. Returns the throttle time in ms.
     fn charge(&self, conn: &Conn<R>, now: Nanos, direction: Direction, bytes: u64) -> u32 {
         let principal = conn.principal.borrow();
-        let whose = (principal.strip_prefix("User:").unwrap_or(&principal), &**conn.client_id.borrow());
-        let throttle_ms = self.core.quotas.borrow_mut().charge(now, whose, direction, bytes);
-        conn.silence(now, throttle_ms);
+        let entity = (principal.strip_prefix("User:").unwrap_or(&principal), &**conn.client_id.borrow());
+        let throttle_ms = self.core.quotas.borrow_mut().charge(now, entity, direction, bytes);
+        conn.throttle(now, throttle_ms);
         self.core.counters.borrow_mut().throttled_ms += u64::from(throttle_ms);
         throttle_ms
     }
 
     /// Records the end of one of a connection's two tasks and removes the connection after both.
-    fn left(&self, conn: &Conn<R>) {
+    fn task_ended(&self, conn: &Conn<R>) {
         if conn.one_task_ended() {
             self.conns.borrow_mut().remove(&conn.id);
             self.core.counters.borrow_mut().connections -= 1;
@@ -284,8 +284,8 @@ impl<R: Rt> Front<R> {
 
     /// Memory held by connections and their requests, in bytes; zero once all are closed.
     #[must_use]
-    pub fn held(&self) -> u64 {
-        let here = self.arriving.used() + self.long.used() + self.lane.used() + self.queued.used() + self.sessions.used();
+    pub fn memory_used(&self) -> u64 {
+        let here = self.receiving.used() + self.large_requests.used() + self.overflow.used() + self.queued.used() + self.sessions.used();
         here as u64 + self.core.request_bytes()
     }
 
@@ -297,14 +297,14 @@ impl<R: Rt> Front<R> {
 
     /// Waits up to `wait` for accepted requests to complete. Returns true if all did.
     pub async fn drain(&self, wait: Duration) -> bool {
-        self.conns.borrow().values().for_each(|conn| conn.poke.set());
+        self.conns.borrow().values().for_each(|conn| conn.wake_reader.set());
         let until = self.core.rt.mono() + wait.as_nanos() as u64;
         while !self.conns.borrow().is_empty() {
             if self.core.rt.mono() >= until {
                 self.conns.borrow().values().for_each(|conn| conn.kill());
                 return false;
             }
-            self.core.rt.sleep(DRAIN_LOOK).await;
+            self.core.rt.sleep(DRAIN_POLL).await;
         }
         true
     }

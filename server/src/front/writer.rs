@@ -5,14 +5,14 @@
 //! Replay responses are sent in the background scheduling class. The writer moves to a new task in that class, and back for other responses.
 
 use super::{
-    Front,
-    conn::{Answer, Asked, Conn, Outcomes, Told},
+    Frontend,
+    conn::{PendingResponse, DeferredRequest, Conn, Outcomes, ProduceContext},
     kafka,
-    requests::{Reply, carry_out, weigh},
+    requests::{Reply, execute, estimate_memory},
 };
-use crate::{kafka::wire::versions, metrics::RequestKind, node::budget::Held};
+use crate::{kafka::wire::versions, metrics::RequestKind, node::budget::MemoryPermit};
 use bytes::{Bytes, BytesMut};
-use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, Share};
+use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, SchedulingClass};
 use millpond_wire::{
     frame::{Flags, encode_as_is, encode_into},
     messages::{Code, Kind, ProduceReply},
@@ -20,17 +20,17 @@ use millpond_wire::{
 use std::{future::Future, rc::Rc, time::Duration};
 
 /// Maximum size of a batch of small responses, in bytes.
-const GATHER_BYTES: usize = 64 * 1024;
+const COALESCE_BYTES: usize = 64 * 1024;
 /// Maximum bytes per send call. A client that reads one chunk within the deadline is not stalled; slow clients get smaller chunks.
 const CHUNK_BYTES: usize = 256 * 1024;
 const CHUNK_BYTES_MIN: usize = 16 * 1024;
 /// Delay before the next request after a fetch returned early for lack of memory.
-const REST: Duration = Duration::from_millis(250);
+const EARLY_RETURN_BACKOFF: Duration = Duration::from_millis(250);
 /// An idle connection keeps no larger buffer than this, in bytes.
 const KEPT_BYTES: usize = 1024;
 
 /// Maximum capacity retained for the list of completed requests.
-const ANSWERED_KEPT: usize = 16;
+const COMPLETED_KEPT: usize = 16;
 
 /// Responses collected for the next send.
 #[derive(Default)]
@@ -39,38 +39,38 @@ struct Outbox {
     small: BytesMut,
     pieces: Vec<Bytes>,
     /// Kind and start time of the requests that this send completes.
-    answered: Vec<(RequestKind, Nanos)>,
+    completed: Vec<(RequestKind, Nanos)>,
     /// Whether it includes a fetch that returned early for lack of memory.
-    hurried: bool,
+    returned_early: bool,
     /// Whether it includes a replay response.
     replay: bool,
     /// Memory of the pieces.
-    memory: Vec<Held>,
+    memory: Vec<MemoryPermit>,
 }
 
 /// Writer state, passed to a new task when the scheduling class changes.
 pub(super) struct Writer<W> {
     socket: W,
     out: Outbox,
-    share: Share,
+    class: SchedulingClass,
 }
 
 impl<W> Writer<W> {
     /// Creates a writer in the foreground scheduling class.
     pub(super) fn new(socket: W) -> Self {
-        Self { socket, out: Outbox::default(), share: Share::Serve }
+        Self { socket, out: Outbox::default(), class: SchedulingClass::Serve }
     }
 
     /// The scheduling class to run in.
-    pub(super) fn share(&self) -> Share {
-        self.share
+    pub(super) fn class(&self) -> SchedulingClass {
+        self.class
     }
 }
 
 /// Writes until the last response is sent. Returns the writer if it must continue in another scheduling class.
-pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, mut writer: Writer<W>) -> Option<Writer<W>> {
+pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, mut writer: Writer<W>) -> Option<Writer<W>> {
     match write(front, conn, &mut writer).await {
-        Ok(Done::HandOver) => return Some(writer),
+        Ok(Done::SwitchClass) => return Some(writer),
         Ok(Done::AllSent) => {
             conn.sending.set(0);
             if conn.lingering.get() {
@@ -84,9 +84,9 @@ pub(super) async fn run<R: Rt, W: ConnWrite>(front: &Rc<Front<R>>, conn: &Rc<Con
     conn.sending.set(0);
     writer.socket.shutdown();
     conn.dead.set(true);
-    conn.poke.set();
+    conn.wake_reader.set();
     // Appended batches stay appended; only their responses are dropped.
-    let unsent = std::mem::take(&mut *conn.answers.borrow_mut());
+    let unsent = std::mem::take(&mut *conn.responses.borrow_mut());
     drop(unsent);
     None
 }
@@ -96,7 +96,7 @@ enum Done {
     /// The queue is empty and the reader has ended.
     AllSent,
     /// The next send belongs to another scheduling class.
-    HandOver,
+    SwitchClass,
 }
 
 /// Reason for a writer to end abnormally.
@@ -116,124 +116,124 @@ async fn unless_killed<R: Rt, T>(conn: &Conn<R>, work: impl Future<Output = T>) 
     if conn.dead.get() { Err(Ended::Killed) } else { futures_lite::future::or(async { Ok(work.await) }, killed).await }
 }
 
-async fn write<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, writer: &mut Writer<impl ConnWrite>) -> Result<Done, Ended> {
-    let Writer { socket, out, share } = writer;
+async fn write<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, writer: &mut Writer<impl ConnWrite>) -> Result<Done, Ended> {
+    let Writer { socket, out, class } = writer;
     loop {
-        while out.small.len() < GATHER_BYTES
-            && let Some(answer) = next_ready(conn)
+        while out.small.len() < COALESCE_BYTES
+            && let Some(response) = next_ready(conn)
         {
-            put_ready(front, answer, out);
+            put_ready(front, response, out);
         }
         if !out.is_empty() {
-            let wanted = if out.replay { Share::Background } else { Share::Serve };
-            if std::mem::replace(share, wanted) != wanted {
-                return Ok(Done::HandOver);
+            let wanted = if out.replay { SchedulingClass::Background } else { SchedulingClass::Serve };
+            if std::mem::replace(class, wanted) != wanted {
+                return Ok(Done::SwitchClass);
             }
-            let back_off = std::mem::take(&mut out.hurried);
+            let back_off = std::mem::take(&mut out.returned_early);
             out.replay = false;
             unless_killed(conn, send(front, conn, socket, out)).await?.map_err(Ended::Broken)?;
             if back_off && !front.core.stopping.get() {
-                unless_killed(conn, front.core.rt.sleep(REST)).await?;
+                unless_killed(conn, front.core.rt.sleep(EARLY_RETURN_BACKOFF)).await?;
             }
             continue;
         }
         match conn.pop() {
             None if conn.ended.get() => return Ok(Done::AllSent),
             None => unless_killed(conn, conn.work.wait()).await?,
-            Some(Answer::Produced { told, began, mut outcomes, held }) => {
+            Some(PendingResponse::Produced { context, began, mut outcomes, permit }) => {
                 for outcome in outcomes.each() {
-                    unless_killed(conn, outcome.settle()).await?;
+                    unless_killed(conn, outcome.wait()).await?;
                 }
-                put_ready(front, Answer::Produced { told, began, outcomes, held }, out);
+                put_ready(front, PendingResponse::Produced { context, began, outcomes, permit }, out);
             }
-            Some(Answer::Deferred { asked, began, held }) => answer(front, conn, (asked, held), began, out).await?,
-            Some(ready @ Answer::Ready { .. }) => put_ready(front, ready, out),
+            Some(PendingResponse::Deferred { request: deferred, began, permit }) => execute_deferred(front, conn, (deferred, permit), began, out).await?,
+            Some(ready @ PendingResponse::Ready { .. }) => put_ready(front, ready, out),
         }
     }
 }
 
 /// Executes a deferred request and adds its response to the outbox.
-async fn answer<R: Rt>(
-    front: &Rc<Front<R>>,
+async fn execute_deferred<R: Rt>(
+    front: &Rc<Frontend<R>>,
     conn: &Rc<Conn<R>>,
-    (asked, held): (Asked, Option<Held>),
+    (deferred, permit): (DeferredRequest, Option<MemoryPermit>),
     began: Nanos,
     out: &mut Outbox,
 ) -> Result<(), Ended> {
-    match asked {
-        Asked::Native { correlation, kind, meta } => {
-            let weight = weigh(front, kind, &meta);
-            let mut working = unless_killed(conn, front.core.requests.take(weight)).await?;
-            let work = Box::pin(carry_out(front, conn, kind, (meta, held), &mut working));
+    match deferred {
+        DeferredRequest::Native { correlation, kind, meta } => {
+            let estimate = estimate_memory(front, kind, &meta);
+            let mut request_permit = unless_killed(conn, front.core.requests.take(estimate)).await?;
+            let work = Box::pin(execute(front, conn, kind, (meta, permit), &mut request_permit));
             // These can wait long and change no state, so they are safe to cancel.
             let reply = if matches!(kind, Kind::Fetch | Kind::Login) { unless_killed(conn, work).await? } else { work.await };
-            conn.carried_out();
+            conn.finish_deferred();
             put_reply(front, (kind, correlation, began), reply, out);
-            out.memory.push(front.core.requests.answered(working, out.small.len()));
+            out.memory.push(front.core.requests.shrink_to_response(request_permit, out.small.len()));
         }
-        Asked::Kafka(request) => {
-            let (kind, weight, waits) = (RequestKind::Kafka(request.api), kafka::weigh(front, conn, &request), kafka::waits(&request));
-            let mut working = unless_killed(conn, front.core.requests.take(weight)).await?;
-            let work = Box::pin(kafka::carry_out(front, conn, *request, &mut working));
+        DeferredRequest::Kafka(request) => {
+            let (kind, estimate, waits) = (RequestKind::Kafka(request.api), kafka::estimate_memory(front, conn, &request), kafka::waits(&request));
+            let mut request_permit = unless_killed(conn, front.core.requests.take(estimate)).await?;
+            let work = Box::pin(kafka::execute(front, conn, *request, &mut request_permit));
             let reply = if waits { unless_killed(conn, work).await? } else { work.await };
-            drop(held);
-            conn.carried_out();
-            out.answered.push((kind, began));
+            drop(permit);
+            conn.finish_deferred();
+            out.completed.push((kind, began));
             let Some(reply) = reply else { return Err(Ended::Killed) };
             let bytes = reply.pieces.iter().map(Bytes::len).sum::<usize>();
             out.close_small();
             out.pieces.extend(reply.pieces);
             out.memory.extend(reply.memory);
-            out.hurried |= reply.hurried;
-            out.memory.push(front.core.requests.answered(working, bytes.saturating_sub(reply.record_bytes)));
+            out.returned_early |= reply.returned_early;
+            out.memory.push(front.core.requests.shrink_to_response(request_permit, bytes.saturating_sub(reply.record_bytes)));
         }
     }
     Ok(())
 }
 
 /// Dequeues the next response if it is ready.
-fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<Answer<R>> {
-    let ready = match conn.answers.borrow().front()? {
-        Answer::Ready { .. } => true,
-        Answer::Produced { outcomes, .. } => outcomes.is_ready(),
-        Answer::Deferred { .. } => false,
+fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
+    let ready = match conn.responses.borrow().front()? {
+        PendingResponse::Ready { .. } => true,
+        PendingResponse::Produced { outcomes, .. } => outcomes.is_ready(),
+        PendingResponse::Deferred { .. } => false,
     };
     if ready { conn.pop() } else { None }
 }
 
-fn put_ready<R: Rt>(front: &Front<R>, answer: Answer<R>, out: &mut Outbox) {
-    match answer {
-        Answer::Ready { kind, began, frame } => {
+fn put_ready<R: Rt>(front: &Frontend<R>, response: PendingResponse<R>, out: &mut Outbox) {
+    match response {
+        PendingResponse::Ready { kind, began, frame } => {
             out.small.extend_from_slice(&frame);
-            out.answered.push((kind, began));
+            out.completed.push((kind, began));
         }
-        Answer::Produced { told, began, outcomes, held } => {
+        PendingResponse::Produced { context, began, outcomes, permit } => {
             let results = match outcomes {
                 Outcomes::One(one) => vec![one.into_result()],
                 Outcomes::Many(many) => many.into_iter().map(|one| one.into_result()).collect(),
             };
             let failures = results.iter().filter_map(|r| r.failure.as_ref());
             failures.for_each(|f| front.core.counters.borrow_mut().count_error(f.code()));
-            let kind = match told {
-                Told::Native { correlation, throttle_ms } => {
+            let kind = match context {
+                ProduceContext::Native { correlation, throttle_ms } => {
                     let reply = ProduceReply { results, throttle_ms };
                     encode_into(&mut out.small, Kind::Produce, Flags::REPLY, correlation, &reply, 0);
                     Kind::Produce.into()
                 }
-                Told::Kafka(told) => {
-                    told.answer(front, &results).iter().for_each(|piece| out.small.extend_from_slice(piece));
+                ProduceContext::Kafka(context) => {
+                    context.encode(front, &results).iter().for_each(|piece| out.small.extend_from_slice(piece));
                     RequestKind::Kafka(&versions::PRODUCE)
                 }
             };
-            out.memory.extend(held);
-            out.answered.push((kind, began));
+            out.memory.extend(permit);
+            out.completed.push((kind, began));
         }
-        Answer::Deferred { .. } => unreachable!("a deferred request is executed before its response is encoded"),
+        PendingResponse::Deferred { .. } => unreachable!("a deferred request is executed before its response is encoded"),
     }
 }
 
-fn put_reply<R: Rt>(front: &Front<R>, (kind, correlation, began): (Kind, u64, Nanos), reply: Reply, out: &mut Outbox) {
-    out.answered.push((kind.into(), began));
+fn put_reply<R: Rt>(front: &Frontend<R>, (kind, correlation, began): (Kind, u64, Nanos), reply: Reply, out: &mut Outbox) {
+    out.completed.push((kind.into(), began));
     match reply {
         Reply::Message(encode) => encode(&mut out.small, correlation),
         Reply::Failure(failure) => {
@@ -243,7 +243,7 @@ fn put_reply<R: Rt>(front: &Front<R>, (kind, correlation, began): (Kind, u64, Na
             }
             encode_into(&mut out.small, kind, Flags::FAILURE, correlation, &failure, 0);
         }
-        Reply::Passed(frame) => {
+        Reply::Forwarded(frame) => {
             encode_as_is(&mut out.small, kind, frame.flags, correlation, &frame.meta);
         }
         Reply::Fetched(fetched) => {
@@ -254,7 +254,7 @@ fn put_reply<R: Rt>(front: &Front<R>, (kind, correlation, began): (Kind, u64, Na
             out.close_small();
             out.pieces.extend(fetched.batches);
             out.memory.extend(fetched.memory);
-            out.hurried = fetched.hurried;
+            out.returned_early = fetched.returned_early;
             out.replay = fetched.replay;
         }
     }
@@ -272,7 +272,7 @@ impl Outbox {
     }
 }
 
-async fn send<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnWrite, out: &mut Outbox) -> Result<(), IoError> {
+async fn send<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, socket: &mut impl ConnWrite, out: &mut Outbox) -> Result<(), IoError> {
     out.close_small();
     let rt = &front.core.rt;
     let bytes: usize = out.pieces.iter().map(Bytes::len).sum();
@@ -291,7 +291,7 @@ async fn send<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnWri
     }
     let now = rt.mono();
     conn.sending.set(0);
-    conn.took(bytes, now.saturating_sub(began));
+    conn.record_send(bytes, now.saturating_sub(began));
     out.pieces.clear();
     out.memory.clear();
     conn.sent();
@@ -300,11 +300,11 @@ async fn send<R: Rt>(front: &Front<R>, conn: &Conn<R>, socket: &mut impl ConnWri
     }
     let mut counters = front.core.counters.borrow_mut();
     counters.bytes_out += bytes as u64;
-    for (kind, began) in out.answered.drain(..) {
+    for (kind, began) in out.completed.drain(..) {
         counters.count_request(kind, now.saturating_sub(began));
     }
-    if out.answered.capacity() > ANSWERED_KEPT {
-        out.answered = Vec::new();
+    if out.completed.capacity() > COMPLETED_KEPT {
+        out.completed = Vec::new();
     }
     Ok(())
 }

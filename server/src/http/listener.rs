@@ -2,9 +2,9 @@
 //!
 //! At the limit, a new connection evicts the oldest one, so that idle clients cannot block liveness probes.
 
-use super::Door;
+use super::HttpSecurity;
 use axum::{extract::connect_info::Connected, serve::IncomingStream};
-use millpond_runtime::{Shown, tls::Tls};
+use millpond_runtime::{TransportSecurity, tls::Tls};
 use std::{
     collections::VecDeque,
     future::Future,
@@ -28,33 +28,33 @@ use tokio_rustls::TlsAcceptor;
 const HANDSHAKE: u8 = 0x16;
 
 /// A listener that limits the number of open connections.
-pub(super) struct Bounded {
+pub(super) struct BoundedListener {
     listener: TcpListener,
-    door: Door,
-    places: Places,
+    security: HttpSecurity,
+    slots: Slots,
     /// An accepted connection that is waiting for a slot.
     accepted: Option<(TcpStream, SocketAddr)>,
-    silence_max: Duration,
+    idle_timeout: Duration,
     /// TLS handshakes in progress. Each has its own task, so a slow one does not delay the others.
-    opening: JoinSet<Option<(Watched, Peer)>>,
+    handshakes: JoinSet<Option<(Connection, Peer)>>,
 }
 
 /// Authentication state of a connected client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     /// Whether the client is authenticated, or authentication is not required.
-    pub(super) is_known: bool,
+    pub(super) is_allowed: bool,
 }
 
-impl Bounded {
-    pub(super) fn new(listener: TcpListener, door: Door, connections_max: usize, silence_max: Duration) -> Self {
-        let places = Places { max: connections_max, free: Arc::new(Semaphore::new(connections_max)), taken: VecDeque::new() };
-        Self { listener, door, places, accepted: None, silence_max, opening: JoinSet::new() }
+impl BoundedListener {
+    pub(super) fn new(listener: TcpListener, security: HttpSecurity, connections_max: usize, idle_timeout: Duration) -> Self {
+        let slots = Slots { max: connections_max, free: Arc::new(Semaphore::new(connections_max)), taken: VecDeque::new() };
+        Self { listener, security, slots, accepted: None, idle_timeout, handshakes: JoinSet::new() }
     }
 }
 
 /// Pool of connection slots.
-struct Places {
+struct Slots {
     max: usize,
     free: Arc<Semaphore>,
     /// Eviction signal of each connection, oldest first. Some connections may already be closed.
@@ -62,16 +62,16 @@ struct Places {
 }
 
 /// Slot of one connection, released on drop.
-struct Place {
+struct Slot {
     _permit: OwnedSemaphorePermit,
     /// Completes when a newer connection needs the slot.
-    wanted: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
-impl Places {
+impl Slots {
     /// Acquires a slot, evicting the oldest connection if none is free.
-    async fn take(&mut self) -> Place {
-        self.taken.retain(|place| !place.is_closed());
+    async fn take(&mut self) -> Slot {
+        self.taken.retain(|slot| !slot.is_closed());
         // `taken` omits a connection that was evicted but has not closed yet, so calling this again after a cancellation does not evict a second one.
         if self.taken.len() >= self.max
             && let Some(oldest) = self.taken.pop_front()
@@ -80,9 +80,9 @@ impl Places {
             let _ = oldest.send(());
         }
         let permit = Arc::clone(&self.free).acquire_owned().await.expect("the semaphore is never closed");
-        let (close, wanted) = oneshot::channel();
+        let (close, evicted) = oneshot::channel();
         self.taken.push_back(close);
-        Place { _permit: permit, wanted }
+        Slot { _permit: permit, evicted }
     }
 }
 
@@ -91,43 +91,43 @@ impl Places {
 /// Cancel-safe: a connection that is waiting for a slot is kept in `accepted`.
 async fn next(
     listener: &mut TcpListener,
-    places: &mut Places,
+    slots: &mut Slots,
     accepted: &mut Option<(TcpStream, SocketAddr)>,
-) -> (TcpStream, SocketAddr, Place) {
+) -> (TcpStream, SocketAddr, Slot) {
     if accepted.is_none() {
         // axum's listener retries transient errors: aborted connections and file descriptor exhaustion.
         *accepted = Some(axum::serve::Listener::accept(listener).await);
     }
-    let place = places.take().await;
+    let slot = slots.take().await;
     let (stream, from) = accepted.take().expect("it was accepted above, and nothing else takes it");
-    (stream, from, place)
+    (stream, from, slot)
 }
 
-impl axum::serve::Listener for Bounded {
-    type Io = Watched;
+impl axum::serve::Listener for BoundedListener {
+    type Io = Connection;
     type Addr = Peer;
 
-    async fn accept(&mut self) -> (Watched, Peer) {
+    async fn accept(&mut self) -> (Connection, Peer) {
         loop {
             tokio::select! {
-                Some(opened) = self.opening.join_next() => {
+                Some(opened) = self.handshakes.join_next() => {
                     if let Ok(Some(opened)) = opened {
                         return opened;
                     }
                 }
-                (stream, from, mut place) = next(&mut self.listener, &mut self.places, &mut self.accepted) => {
-                    let Some(tls) = self.door.tls.clone() else {
-                        let peer = Peer { is_known: !self.door.authenticate };
-                        return (Watched::new(Box::new(stream), self.silence_max, place), peer);
+                (stream, from, mut place) = next(&mut self.listener, &mut self.slots, &mut self.accepted) => {
+                    let Some(tls) = self.security.tls.clone() else {
+                        let peer = Peer { is_allowed: !self.security.authenticate };
+                        return (Connection::new(Box::new(stream), self.idle_timeout, place), peer);
                     };
-                    let (door, silence_max) = (self.door.clone(), self.silence_max);
-                    self.opening.spawn(async move {
+                    let (door, silence_max) = (self.security.clone(), self.idle_timeout);
+                    self.handshakes.spawn(async move {
                         let opened = tokio::select! {
-                            opened = timeout(silence_max, open(&door, &tls, stream)) => opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
-                            Ok(()) = &mut place.wanted => Err(io::ErrorKind::ConnectionAborted.into()),
+                            opened = timeout(silence_max, handshake(&door, &tls, stream)) => opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
+                            Ok(()) = &mut place.evicted => Err(io::ErrorKind::ConnectionAborted.into()),
                         };
                         match opened {
-                            Ok((stream, peer)) => Some((Watched::new(stream, silence_max, place), peer)),
+                            Ok((stream, peer)) => Some((Connection::new(stream, silence_max, place), peer)),
                             Err(error) => {
                                 tracing::debug!(%from, %error, "HTTP connection closed: TLS handshake failed");
                                 None
@@ -140,25 +140,25 @@ impl axum::serve::Listener for Bounded {
     }
 
     fn local_addr(&self) -> io::Result<Peer> {
-        Ok(Peer { is_known: true })
+        Ok(Peer { is_allowed: true })
     }
 }
 
 /// Performs the TLS handshake and authenticates the client.
-async fn open(door: &Door, tls: &Tls, stream: TcpStream) -> io::Result<(Box<dyn Io>, Peer)> {
+async fn handshake(security: &HttpSecurity, tls: &Tls, stream: TcpStream) -> io::Result<(Box<dyn Io>, Peer)> {
     let mut first = [0];
     if tls.is_optional() && stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE {
-        return Ok((Box::new(stream), Peer { is_known: !door.authenticate }));
+        return Ok((Box::new(stream), Peer { is_allowed: !security.authenticate }));
     }
     let stream = TlsAcceptor::from(tls.server()).accept(stream).await?;
-    let (shown, name) = tls.shown(stream.get_ref().1.peer_certificates());
-    let is_user = || name.is_some_and(|name| door.principals.user(&name).is_some());
-    let is_known = !door.authenticate || shown == Shown::Node || is_user();
-    Ok((Box::new(stream), Peer { is_known }))
+    let (cert_kind, name) = tls.identify_peer(stream.get_ref().1.peer_certificates());
+    let is_user = || name.is_some_and(|name| security.principals.user(&name).is_some());
+    let is_allowed = !security.authenticate || cert_kind == TransportSecurity::Node || is_user();
+    Ok((Box::new(stream), Peer { is_allowed }))
 }
 
-impl Connected<IncomingStream<'_, Bounded>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Self {
+impl Connected<IncomingStream<'_, BoundedListener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, BoundedListener>) -> Self {
         *stream.remote_addr()
     }
 }
@@ -169,70 +169,70 @@ trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A connection with its slot and an idle timer that every read and write resets.
-pub(super) struct Watched {
+pub(super) struct Connection {
     stream: Box<dyn Io>,
-    silence: Pin<Box<Sleep>>,
-    silence_max: Duration,
+    idle_timer: Pin<Box<Sleep>>,
+    idle_timeout: Duration,
     /// `None` after eviction or after the listener is dropped. Dropping the listener does not close the connection.
-    place: Option<Place>,
+    slot: Option<Slot>,
     /// Whether a newer connection has evicted this one.
     is_evicted: bool,
 }
 
-impl Watched {
-    fn new(stream: Box<dyn Io>, silence_max: Duration, place: Place) -> Self {
-        Self { stream, silence: Box::pin(sleep(silence_max)), silence_max, place: Some(place), is_evicted: false }
+impl Connection {
+    fn new(stream: Box<dyn Io>, idle_timeout: Duration, slot: Slot) -> Self {
+        Self { stream, idle_timer: Box::pin(sleep(idle_timeout)), idle_timeout, slot: Some(slot), is_evicted: false }
     }
 
     /// Like `check_timeout`, but resets the idle timer when the operation completes.
-    fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        let done = ready!(self.wait(cx, polled));
-        let until = Instant::now() + self.silence_max;
-        self.silence.as_mut().reset(until);
+    fn track_activity<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        let done = ready!(self.check_timeout(cx, polled));
+        let until = Instant::now() + self.idle_timeout;
+        self.idle_timer.as_mut().reset(until);
         Poll::Ready(done)
     }
 
     /// Returns `polled`, or an error if it is pending and the connection was evicted or idle for too long.
-    fn wait<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_timeout<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_pending() {
-            match self.place.as_mut().map(|place| Pin::new(&mut place.wanted).poll(cx)) {
-                Some(Poll::Ready(wanted)) => {
+            match self.slot.as_mut().map(|slot| Pin::new(&mut slot.evicted).poll(cx)) {
+                Some(Poll::Ready(evicted)) => {
                     // A completed receiver must not be polled again.
-                    self.place = None;
-                    self.is_evicted = wanted.is_ok();
+                    self.slot = None;
+                    self.is_evicted = evicted.is_ok();
                 }
                 Some(Poll::Pending) | None => {}
             }
             if self.is_evicted {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
             }
-            ready!(self.silence.as_mut().poll(cx));
+            ready!(self.idle_timer.as_mut().poll(cx));
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         polled
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
-        self.watch(cx, polled)
+        self.track_activity(cx, polled)
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.watch(cx, polled)
+        self.track_activity(cx, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(cx);
-        self.wait(cx, polled)
+        self.check_timeout(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.wait(cx, polled)
+        self.check_timeout(cx, polled)
     }
 }

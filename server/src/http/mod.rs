@@ -20,7 +20,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use listener::{Bounded, Peer};
+use listener::{BoundedListener, Peer};
 use millpond_runtime::tls::Tls;
 use serde::Serialize;
 use serde_json::json;
@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 /// Maximum number of open connections. At the limit, a new connection evicts the oldest.
 pub const CONNECTIONS_MAX: usize = 64;
 /// Time without reads or writes after which a connection is closed.
-pub const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Software version and node identity, served at `/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -63,7 +63,7 @@ pub trait NodeView: Send + Sync + 'static {
 
 /// TLS and authentication settings of the HTTP listener. The default is plaintext without authentication.
 #[derive(Clone, Debug, Default)]
-pub struct Door {
+pub struct HttpSecurity {
     /// TLS configuration; `None` means plaintext.
     pub tls: Option<Tls>,
     /// Whether endpoints other than the health probes require a node or client certificate.
@@ -75,11 +75,11 @@ pub struct Door {
 /// Serves until `stop` completes, then finishes in-flight requests.
 pub async fn serve(
     listener: TcpListener,
-    door: Door,
+    security: HttpSecurity,
     node: Arc<dyn NodeView>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    axum::serve(Bounded::new(listener, door, CONNECTIONS_MAX, SILENCE_MAX), routes(node)).with_graceful_shutdown(stop).await
+    axum::serve(BoundedListener::new(listener, security, CONNECTIONS_MAX, IDLE_TIMEOUT), routes(node)).with_graceful_shutdown(stop).await
 }
 
 fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Peer> {
@@ -95,13 +95,13 @@ fn routes(node: Arc<dyn NodeView>) -> IntoMakeServiceWithConnectInfo<Router, Pee
 }
 
 /// Extractor that rejects unauthenticated clients if authentication is required.
-struct Known;
+struct Authenticated;
 
-impl<S: Sync> FromRequestParts<S> for Known {
+impl<S: Sync> FromRequestParts<S> for Authenticated {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
-        if parts.extensions.get::<ConnectInfo<Peer>>().is_some_and(|ConnectInfo(peer)| peer.is_known) {
+        if parts.extensions.get::<ConnectInfo<Peer>>().is_some_and(|ConnectInfo(peer)| peer.is_allowed) {
             return Ok(Self);
         }
         let body = json!({
@@ -114,7 +114,7 @@ impl<S: Sync> FromRequestParts<S> for Known {
 
 type Node = State<Arc<dyn NodeView>>;
 
-async fn metrics(_: Known, State(node): Node) -> Response {
+async fn metrics(_: Authenticated, State(node): Node) -> Response {
     let text = metrics::render(&node.about().version, node.unready().is_empty(), node.cores());
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }
@@ -127,7 +127,7 @@ async fn readyz(State(node): Node) -> Response {
     state("ready", node.unready())
 }
 
-async fn version(_: Known, State(node): Node) -> Json<About> {
+async fn version(_: Authenticated, State(node): Node) -> Json<About> {
     Json(node.about())
 }
 

@@ -15,12 +15,12 @@ use tokio_rustls::{
 };
 
 #[derive(Default)]
-struct Pretend {
+struct FakeNode {
     unready: Mutex<Vec<String>>,
     dead: Mutex<Vec<String>>,
 }
 
-impl NodeView for Pretend {
+impl NodeView for FakeNode {
     fn cores(&self) -> Vec<CoreSnapshot> {
         vec![CoreSnapshot { bytes_in: 7, ..CoreSnapshot::new(3) }]
     }
@@ -37,23 +37,23 @@ impl NodeView for Pretend {
 
 type Server = (SocketAddr, oneshot::Sender<()>, tokio::task::JoinHandle<io::Result<()>>);
 
-async fn start(node: Arc<Pretend>, door: Door) -> Server {
+async fn start(node: Arc<FakeNode>, security: HttpSecurity) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
     let (stop, stopped) = oneshot::channel();
-    let server = tokio::spawn(serve(listener, door, node, async {
+    let server = tokio::spawn(serve(listener, security, node, async {
         stopped.await.ok();
     }));
     (at, stop, server)
 }
 
 /// Sends one request as bytes and returns status, head and body.
-async fn ask(at: SocketAddr, line: &str) -> (u16, String, String) {
-    said(TcpStream::connect(at).await.expect("it listens"), line).await
+async fn send_request(at: SocketAddr, line: &str) -> (u16, String, String) {
+    send_request_on(TcpStream::connect(at).await.expect("it listens"), line).await
 }
 
 /// Like `send_request`, on an existing connection.
-async fn said(mut conn: impl AsyncRead + AsyncWrite + Unpin, line: &str) -> (u16, String, String) {
+async fn send_request_on(mut conn: impl AsyncRead + AsyncWrite + Unpin, line: &str) -> (u16, String, String) {
     let request = format!("{line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     conn.write_all(request.as_bytes()).await.expect("sent");
     let mut reply = String::new();
@@ -69,32 +69,32 @@ fn parsed(body: &str) -> serde_json::Value {
 
 #[tokio::test]
 async fn each_endpoint_responds() {
-    let node = Arc::new(Pretend::default());
-    let (at, stop, server) = start(node.clone(), Door::default()).await;
+    let node = Arc::new(FakeNode::default());
+    let (at, stop, server) = start(node.clone(), HttpSecurity::default()).await;
 
-    let (status, head, body) = ask(at, "GET /metrics").await;
+    let (status, head, body) = send_request(at, "GET /metrics").await;
     assert_eq!(status, 200);
     assert!(head.contains(metrics::CONTENT_TYPE), "{head}");
     assert!(body.contains("millpond_received_bytes_total{core=\"3\"} 7") && body.ends_with("# EOF\n"));
 
-    assert_eq!(parsed(&ask(at, "GET /version").await.2)["version"], "9.9.9");
-    let (status, _, body) = ask(at, "GET /readyz").await;
+    assert_eq!(parsed(&send_request(at, "GET /version").await.2)["version"], "9.9.9");
+    let (status, _, body) = send_request(at, "GET /readyz").await;
     assert_eq!((status, parsed(&body)["ready"].as_bool()), (200, Some(true)));
 
     node.unready.lock().expect("ours").push("disk full".into());
-    let (status, _, body) = ask(at, "GET /readyz").await;
+    let (status, _, body) = send_request(at, "GET /readyz").await;
     assert_eq!((status, parsed(&body)["reasons"][0].as_str()), (503, Some("disk full")));
-    assert!(ask(at, "GET /metrics").await.2.contains("\nmillpond_ready 0\n"));
-    assert_eq!(ask(at, "GET /livez").await.0, 200, "not ready is not dead");
+    assert!(send_request(at, "GET /metrics").await.2.contains("\nmillpond_ready 0\n"));
+    assert_eq!(send_request(at, "GET /livez").await.0, 200, "not ready is not dead");
     node.dead.lock().expect("ours").push("core 1 is silent".into());
-    assert_eq!(ask(at, "GET /livez").await.0, 503);
+    assert_eq!(send_request(at, "GET /livez").await.0, 503);
 
-    let (status, _, body) = ask(at, "GET /metric").await;
+    let (status, _, body) = send_request(at, "GET /metric").await;
     assert_eq!(status, 404);
     assert!(parsed(&body)["hint"].as_str().is_some_and(|h| h.contains("/metrics")));
-    let (status, _, body) = ask(at, "POST /metrics").await;
+    let (status, _, body) = send_request(at, "POST /metrics").await;
     assert_eq!((status, parsed(&body)["hint"].as_str()), (405, Some("use GET")));
-    assert_eq!(ask(at, "nonsense").await.0, 400);
+    assert_eq!(send_request(at, "nonsense").await.0, 400);
 
     stop.send(()).expect("it runs");
     server.await.expect("no panic").expect("no error");
@@ -105,15 +105,15 @@ async fn each_endpoint_responds() {
 async fn connection_past_the_limit_evicts_the_oldest() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
-    let bounded = Bounded::new(listener, Door::default(), 2, Duration::from_secs(60));
-    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(Pretend::default()))).into_future());
+    let bounded = BoundedListener::new(listener, HttpSecurity::default(), 2, Duration::from_secs(60));
+    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
 
-    let mut silent = [TcpStream::connect(at).await.expect("it listens"), TcpStream::connect(at).await.expect("it listens")];
-    silent[0].write_all(b"GET /livez HT").await.expect("half a request");
-    let asked = tokio::time::timeout(Duration::from_secs(20), ask(at, "GET /livez"));
-    assert_eq!(asked.await.expect("idle connections do not block the probe").0, 200);
+    let mut idle = [TcpStream::connect(at).await.expect("it listens"), TcpStream::connect(at).await.expect("it listens")];
+    idle[0].write_all(b"GET /livez HT").await.expect("half a request");
+    let response = tokio::time::timeout(Duration::from_secs(20), send_request(at, "GET /livez"));
+    assert_eq!(response.await.expect("idle connections do not block the probe").0, 200);
     let mut rest = Vec::new();
-    silent[0].read_to_end(&mut rest).await.ok();
+    idle[0].read_to_end(&mut rest).await.ok();
     assert!(!String::from_utf8_lossy(&rest).contains("200 OK"));
     server.abort();
 }
@@ -122,12 +122,12 @@ async fn connection_past_the_limit_evicts_the_oldest() {
 async fn idle_connection_is_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let at = listener.local_addr().expect("bound");
-    let bounded = Bounded::new(listener, Door::default(), 2, Duration::from_millis(200));
-    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(Pretend::default()))).into_future());
-    let mut silent = TcpStream::connect(at).await.expect("it listens");
-    silent.write_all(b"GET /livez HT").await.expect("half a request");
+    let bounded = BoundedListener::new(listener, HttpSecurity::default(), 2, Duration::from_millis(200));
+    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
+    let mut idle = TcpStream::connect(at).await.expect("it listens");
+    idle.write_all(b"GET /livez HT").await.expect("half a request");
     let mut rest = Vec::new();
-    silent.read_to_end(&mut rest).await.ok();
+    idle.read_to_end(&mut rest).await.ok();
     assert!(!String::from_utf8_lossy(&rest).contains("200 OK"));
     server.abort();
 }
@@ -167,12 +167,12 @@ impl Authority {
     }
 
     /// Returns a connector that trusts this CA and presents the given client certificate, if any.
-    fn trusting(&self, shown: Option<(Certificate, KeyPair)>) -> TlsConnector {
+    fn trusting(&self, client_cert: Option<(Certificate, KeyPair)>) -> TlsConnector {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("an authority");
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
         let config = config.expect("its versions").with_root_certificates(roots);
-        let config = match shown {
+        let config = match client_cert {
             None => config.with_no_client_auth(),
             Some((cert, key)) => config
                 .with_client_auth_cert(vec![cert.der().clone()], PrivatePkcs8KeyDer::from(key.serialize_der()).into())
@@ -182,8 +182,8 @@ impl Authority {
     }
 }
 
-async fn connect(how: &TlsConnector, at: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
-    how.connect("localhost".try_into().expect("a name"), TcpStream::connect(at).await?).await
+async fn connect(connector: &TlsConnector, at: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
+    connector.connect("localhost".try_into().expect("a name"), TcpStream::connect(at).await?).await
 }
 
 /// A node certificate, or a client certificate that maps to a user, gives access to all endpoints. Other TLS clients reach only the probes. Plaintext clients are rejected unless TLS is optional.
@@ -191,32 +191,32 @@ async fn connect(how: &TlsConnector, at: SocketAddr) -> io::Result<TlsStream<Tcp
 async fn metrics_and_version_require_a_certificate() {
     let (nodes, clients, dir) = (Authority::new(), Authority::new(), tempfile::tempdir().expect("a directory"));
     let files = nodes.node(dir.path(), Some(&clients));
-    let door = |optional| Door {
+    let security = |optional| HttpSecurity {
         tls: Some(Tls::read(&TlsFiles { optional, ..files.clone() }).expect("good files")),
         authenticate: true,
         principals: PrincipalRules(vec!["RULE:CN=(ann)/$1/".parse().expect("a rule")]),
     };
-    let (at, stop, server) = start(Arc::default(), door(false)).await;
-    for (shown, status) in [(None, 403), (Some(nodes.sign("any")), 200), (Some(clients.sign("ann")), 200), (Some(clients.sign("bob")), 403)]
+    let (at, stop, server) = start(Arc::default(), security(false)).await;
+    for (client_cert, status) in [(None, 403), (Some(nodes.sign("any")), 200), (Some(clients.sign("ann")), 200), (Some(clients.sign("bob")), 403)]
     {
-        let how = nodes.trusting(shown);
+        let connector = nodes.trusting(client_cert);
         for (page, status) in [("/livez", 200), ("/readyz", 200), ("/metrics", status), ("/version", status)] {
-            assert_eq!(said(connect(&how, at).await.expect("it is let in"), &format!("GET {page}")).await.0, status, "{page}");
+            assert_eq!(send_request_on(connect(&connector, at).await.expect("it is let in"), &format!("GET {page}")).await.0, status, "{page}");
         }
     }
-    let mut strange = connect(&nodes.trusting(Some(Authority::new().sign("ann"))), at).await.expect("client side of the handshake completes");
-    assert!(strange.read(&mut [0; 1]).await.is_err(), "untrusted certificate is rejected");
+    let mut untrusted = connect(&nodes.trusting(Some(Authority::new().sign("ann"))), at).await.expect("client side of the handshake completes");
+    assert!(untrusted.read(&mut [0; 1]).await.is_err(), "untrusted certificate is rejected");
     let mut clear = TcpStream::connect(at).await.expect("it listens");
     clear.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sent");
-    let mut heard = Vec::new();
-    clear.read_to_end(&mut heard).await.ok();
-    assert!(!heard.starts_with(b"HTTP"), "at most a TLS alert");
+    let mut received = Vec::new();
+    clear.read_to_end(&mut received).await.ok();
+    assert!(!received.starts_with(b"HTTP"), "at most a TLS alert");
     stop.send(()).expect("it runs");
     server.await.expect("no panic").expect("no error");
 
-    let (at, _stop, _server) = start(Arc::default(), door(true)).await;
-    assert_eq!((ask(at, "GET /livez").await.0, ask(at, "GET /metrics").await.0), (200, 403));
-    assert_eq!(said(connect(&nodes.trusting(Some(clients.sign("ann"))), at).await.expect("let in"), "GET /metrics").await.0, 200);
+    let (at, _stop, _server) = start(Arc::default(), security(true)).await;
+    assert_eq!((send_request(at, "GET /livez").await.0, send_request(at, "GET /metrics").await.0), (200, 403));
+    assert_eq!(send_request_on(connect(&nodes.trusting(Some(clients.sign("ann"))), at).await.expect("let in"), "GET /metrics").await.0, 200);
 }
 
 /// The idle timeout also applies to TLS handshakes.
@@ -225,15 +225,15 @@ async fn stalled_handshake_is_closed() {
     let (nodes, dir) = (Authority::new(), tempfile::tempdir().expect("a directory"));
     let tls = Tls::read(&nodes.node(dir.path(), None)).expect("good files");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
-    let (at, silence) = (listener.local_addr().expect("bound"), Duration::from_millis(200));
-    let bounded = Bounded::new(listener, Door { tls: Some(tls), ..Door::default() }, 1, silence);
-    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(Pretend::default()))).into_future());
+    let (at, idle_timeout) = (listener.local_addr().expect("bound"), Duration::from_millis(200));
+    let bounded = BoundedListener::new(listener, HttpSecurity { tls: Some(tls), ..HttpSecurity::default() }, 1, idle_timeout);
+    let server = tokio::spawn(axum::serve(bounded, routes(Arc::new(FakeNode::default()))).into_future());
     let begun = std::time::Instant::now();
-    let mut silent = TcpStream::connect(at).await.expect("it listens");
-    silent.write_all(&[0x16]).await.expect("a byte of a handshake");
-    assert_eq!(silent.read(&mut [0; 1]).await.unwrap_or(0), 0);
-    assert!(begun.elapsed() >= silence);
+    let mut idle = TcpStream::connect(at).await.expect("it listens");
+    idle.write_all(&[0x16]).await.expect("a byte of a handshake");
+    assert_eq!(idle.read(&mut [0; 1]).await.unwrap_or(0), 0);
+    assert!(begun.elapsed() >= idle_timeout);
     let conn = connect(&nodes.trusting(None), at).await.expect("a slot is free");
-    assert_eq!(said(conn, "GET /metrics").await.0, 200);
+    assert_eq!(send_request_on(conn, "GET /metrics").await.0, 200);
     server.abort();
 }

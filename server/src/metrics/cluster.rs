@@ -1,6 +1,6 @@
 //! Cluster metrics of one core: replicas, replication counters and peers.
 
-use millpond_raft::{Census, Counters};
+use millpond_raft::{ReplicaCounts, Counters};
 
 /// Maximum number of peers that one core reports individually.
 pub const PEERS_MAX: usize = 256;
@@ -9,13 +9,13 @@ pub const PEERS_MAX: usize = 256;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterSnapshot {
     /// Whether the node is still catching up on cluster metadata.
-    pub learning: bool,
+    pub catching_up: bool,
     /// How far the clock of this node differs from the cluster's, in milliseconds.
     pub clock_error_ms: u64,
     /// Whether the cluster time is uncertain.
     pub clock_uncertain: bool,
     /// Counts of this core's replicas.
-    pub census: Census,
+    pub replica_counts: ReplicaCounts,
     /// Number of partitions in the cluster. Only core 0 reports it.
     pub known: u64,
     /// Partitions led by this core, including unreplicated ones.
@@ -36,7 +36,7 @@ pub struct PeerSnapshot {
     /// Node ID.
     pub node: u64,
     /// Whether all log directories of the core have recently received a message from the peer.
-    pub heard: bool,
+    pub reachable: bool,
     /// Connections to the peer, for replication and for requests.
     pub connections: u64,
     /// Raft messages queued for the peer.

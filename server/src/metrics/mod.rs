@@ -146,7 +146,7 @@ pub struct JournalSnapshot {
     /// Bytes written, padding and marks included.
     pub bytes: u64,
     /// Bytes flushed to segments.
-    pub settled_bytes: u64,
+    pub flushed_bytes: u64,
     /// Journal files in use.
     pub files: u64,
     /// Files in the trash that are not yet removed from disk.
@@ -171,7 +171,7 @@ impl JournalSnapshot {
         self.sync_latency_sum_us += other.sync_latency_sum_us;
         self.entries += other.entries;
         self.bytes += other.bytes;
-        self.settled_bytes += other.settled_bytes;
+        self.flushed_bytes += other.flushed_bytes;
         self.files += other.files;
         self.trash_files += other.trash_files;
         self.reads_tail += other.reads_tail;
@@ -189,7 +189,7 @@ impl From<&LogStats> for JournalSnapshot {
             sync_latency_sum_us: stats.sync_latency_sum_us,
             entries: stats.entries_synced,
             bytes: stats.bytes_journaled,
-            settled_bytes: stats.bytes_settled,
+            flushed_bytes: stats.bytes_flushed,
             files: stats.files_live,
             trash_files: stats.files_in_trash,
             reads_tail: stats.reads_tail,

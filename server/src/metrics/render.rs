@@ -101,7 +101,7 @@ impl Cores {
             ("journal_syncs", "Journal commits (write and sync)", |c| c.journal.syncs),
             ("journal_entries", "Entries written to the journal", |c| c.journal.entries),
             ("journal_bytes", "Bytes written to the journal, padding included", |c| c.journal.bytes),
-            ("journal_settled_bytes", "Bytes flushed from the journal to segments", |c| c.journal.settled_bytes),
+            ("journal_settled_bytes", "Bytes flushed from the journal to segments", |c| c.journal.flushed_bytes),
             ("reads_tail", "Reads served from memory", |c| c.journal.reads_tail),
             ("reads_segments", "Reads served from segments", |c| c.journal.reads_segments),
         ];
@@ -126,7 +126,7 @@ impl Cores {
     fn requests(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let lines = self.cores.iter().flat_map(|c| {
             let labels = move |protocol: &str, kind: &str| with(with(core(c), "protocol", protocol.into()), "kind", snake(kind));
-            c.requests.seen().map(move |(protocol, kind, latency)| (labels(protocol, &kind), spread(latency)))
+            c.requests.seen().map(move |(protocol, kind, latency)| (labels(protocol, &kind), histogram_data(latency)))
         });
         let help = "Request latency, from complete request to complete response";
         family(e, "request_seconds", help, MetricType::Histogram, lines, histogram)?;
@@ -200,18 +200,18 @@ where
 }
 
 /// Sum in seconds, and upper bound in seconds and count of each bucket.
-type Spread = (f64, Vec<(f64, u64)>);
+type HistogramData = (f64, Vec<(f64, u64)>);
 
-fn histogram(mut e: MetricEncoder<'_>, (sum, buckets): Spread) -> fmt::Result {
+fn histogram(mut e: MetricEncoder<'_>, (sum, buckets): HistogramData) -> fmt::Result {
     let count = buckets.iter().map(|(_, n)| n).sum();
     e.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
 }
 
-fn spread(latency: &Latency) -> Spread {
+fn histogram_data(latency: &Latency) -> HistogramData {
     (latency.sum_ns() as f64 / 1e9, latency.buckets().collect())
 }
 
-fn syncs(journal: &JournalSnapshot) -> Spread {
+fn syncs(journal: &JournalSnapshot) -> HistogramData {
     let bounds = SYNC_BUCKETS_US.iter().map(|us| *us as f64 / 1e6).chain(std::iter::once(f64::INFINITY));
     (journal.sync_latency_sum_us as f64 / 1e6, bounds.zip(journal.sync_latency).collect())
 }

@@ -20,7 +20,7 @@ const TURN_NS: Nanos = 3_000_000_000;
 pub struct Addresses {
     names: Mutex<BTreeMap<String, Option<IpAddr>>>,
     /// Node descriptions that peers have announced since this node started, by node id.
-    told: Mutex<BTreeMap<u64, Node>>,
+    announced: Mutex<BTreeMap<u64, Node>>,
 }
 
 impl Addresses {
@@ -29,8 +29,8 @@ impl Addresses {
     }
 
     /// Records the description that a peer has announced.
-    pub fn note(&self, id: u64, node: Node) {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).insert(id, node);
+    pub fn record_announced(&self, id: u64, node: Node) {
+        self.announced.lock().unwrap_or_else(PoisonError::into_inner).insert(id, node);
     }
 
     /// Sets the names of the other nodes.
@@ -54,12 +54,12 @@ impl Addresses {
 
     /// Returns the address of a peer's log directory, alternating between the last known address and the announced or resolved one.
     #[must_use]
-    pub fn find(&self, id: u64, node: &Node, home: u32, now: Nanos) -> Option<SocketAddr> {
-        let known = node.at(home)?;
+    pub fn find(&self, id: u64, node: &Node, log_dir: u32, now: Nanos) -> Option<SocketAddr> {
+        let known = node.address_of(log_dir)?;
         let is_second = now / TURN_NS % 2 == 1;
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner).get(&id).and_then(|told| told.at(home));
-        if let Some(told) = told.filter(|told| is_second && *told != known) {
-            return Some(told);
+        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner).get(&id).and_then(|announced| announced.address_of(log_dir));
+        if let Some(announced) = announced.filter(|announced| is_second && *announced != known) {
+            return Some(announced);
         }
         let ip = self.names().get(&node.host).copied().flatten().filter(|_| is_second);
         Some(SocketAddr::new(ip.unwrap_or(known.ip()), known.port()))
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn find_alternates_between_known_and_resolved_address() {
-        let info = NodeInfo { host: "b".into(), ip: "10.0.0.2".into(), port: 7400, ports: vec![7401], homes: 1, ..NodeInfo::default() };
+        let info = NodeInfo { host: "b".into(), ip: "10.0.0.2".into(), port: 7400, ports: vec![7401], log_dirs: 1, ..NodeInfo::default() };
         let node = from_wire(&info).expect("a node");
         assert_eq!(node.state, NodeState::In);
         let addresses = Addresses::default();
@@ -88,7 +88,7 @@ mod tests {
         addresses.set_names(["a".to_owned(), "b".to_owned()].into_iter());
         assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.9:7401"]);
         let moved = NodeInfo { ip: "10.0.0.5".into(), ports: vec![7501], ..info.clone() };
-        addresses.note(2, from_wire(&moved).expect("a node"));
+        addresses.record_announced(2, from_wire(&moved).expect("a node"));
         assert_eq!(turns(&addresses), ["10.0.0.2:7401", "10.0.0.5:7501"]);
     }
 }

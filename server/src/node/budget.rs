@@ -7,7 +7,7 @@ use std::{cell::Cell, rc::Rc, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Memory acquired from a pool; released on drop.
-pub type Held = OwnedSemaphorePermit;
+pub type MemoryPermit = OwnedSemaphorePermit;
 
 const KIB: usize = 1024;
 /// Requests with a memory estimate up to this size, in bytes, do not queue behind larger ones.
@@ -16,7 +16,7 @@ const SMALL_BYTES: usize = 16 * KIB;
 /// A fixed memory budget that grants permits in FIFO order.
 #[derive(Debug)]
 pub struct Pool {
-    all_kib: usize,
+    capacity_kib: usize,
     free: Arc<Semaphore>,
     waiting: Rc<Cell<usize>>,
 }
@@ -34,19 +34,19 @@ impl Pool {
     /// Creates a pool of `bytes` bytes, at least one KiB.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        let all_kib = (bytes / KIB).clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        Self { all_kib, free: Arc::new(Semaphore::new(all_kib)), waiting: Rc::default() }
+        let capacity_kib = (bytes / KIB).clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
+        Self { capacity_kib, free: Arc::new(Semaphore::new(capacity_kib)), waiting: Rc::default() }
     }
 
     /// Rounds `bytes` up to whole KiB, capped at the pool's capacity.
     fn kib(&self, bytes: usize) -> usize {
-        bytes.div_ceil(KIB).min(self.all_kib)
+        bytes.div_ceil(KIB).min(self.capacity_kib)
     }
 
     /// Acquires memory, waiting until it is available.
-    pub async fn take(&self, bytes: usize) -> Held {
-        if let Some(held) = self.try_take(bytes) {
-            return held;
+    pub async fn take(&self, bytes: usize) -> MemoryPermit {
+        if let Some(permit) = self.try_take(bytes) {
+            return permit;
         }
         self.waiting.set(self.waiting.get() + 1);
         let _waiting = Waiting(Rc::clone(&self.waiting));
@@ -55,35 +55,35 @@ impl Pool {
 
     /// Acquires memory if it is available and there are no waiters.
     #[must_use]
-    pub fn try_take(&self, bytes: usize) -> Option<Held> {
-        if self.is_pressed() {
+    pub fn try_take(&self, bytes: usize) -> Option<MemoryPermit> {
+        if self.has_waiters() {
             return None;
         }
         Arc::clone(&self.free).try_acquire_many_owned(self.kib(bytes) as u32).ok()
     }
 
     /// Releases the part of `permit` that exceeds `bytes`.
-    pub fn shrink(&self, held: &mut Held, bytes: usize) {
-        let spare = held.num_permits().saturating_sub(self.kib(bytes));
-        drop(held.split(spare));
+    pub fn shrink(&self, permit: &mut MemoryPermit, bytes: usize) {
+        let spare = permit.num_permits().saturating_sub(self.kib(bytes));
+        drop(permit.split(spare));
     }
 
     /// Whether any task is waiting for memory.
     #[must_use]
-    pub fn is_pressed(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         self.waiting.get() > 0
     }
 
     /// Bytes in use.
     #[must_use]
     pub fn used(&self) -> usize {
-        (self.all_kib - self.free.available_permits().min(self.all_kib)) * KIB
+        (self.capacity_kib - self.free.available_permits().min(self.capacity_kib)) * KIB
     }
 }
 
 /// Memory pools for the requests that a core is executing.
 #[derive(Debug)]
-pub struct Requests {
+pub struct RequestPools {
     small: Pool,
     large: Pool,
     waits: Pool,
@@ -91,13 +91,13 @@ pub struct Requests {
 
 /// Memory of one request.
 #[derive(Debug)]
-pub struct Working {
-    held: Held,
+pub struct RequestPermit {
+    permit: MemoryPermit,
     bytes: usize,
     waits: bool,
 }
 
-impl Requests {
+impl RequestPools {
     /// Creates the pools, reserving a quarter of the request memory for small requests.
     #[must_use]
     pub fn new(plan: &MemoryPlan) -> Self {
@@ -106,39 +106,39 @@ impl Requests {
     }
 
     /// Waits for memory for a request estimated at `bytes`. A request larger than its pool takes the whole pool.
-    pub async fn take(&self, bytes: usize) -> Working {
+    pub async fn take(&self, bytes: usize) -> RequestPermit {
         let pool = if bytes <= SMALL_BYTES { &self.small } else { &self.large };
-        Working { held: pool.take(bytes).await, bytes, waits: false }
+        RequestPermit { permit: pool.take(bytes).await, bytes, waits: false }
     }
 
     /// Moves the charge of a request that is about to block to the pool for waiting requests, so that runnable requests are not starved.
     ///
     /// Returns false if that pool is full; the request must then not block while holding its permit.
-    pub fn may_wait(&self, working: &mut Working) -> bool {
+    pub fn may_wait(&self, working: &mut RequestPermit) -> bool {
         if !working.waits
-            && let Some(held) = self.waits.try_take(working.bytes)
+            && let Some(permit) = self.waits.try_take(working.bytes)
         {
-            *working = Working { held, bytes: working.bytes, waits: true };
+            *working = RequestPermit { permit, bytes: working.bytes, waits: true };
         }
         working.waits
     }
 
     /// Shrinks a request's permit to the size of its response, to be held until the response is sent.
-    pub fn answered(&self, working: Working, bytes: usize) -> Held {
-        let Working { mut held, waits, bytes: weight } = working;
+    pub fn shrink_to_response(&self, working: RequestPermit, bytes: usize) -> MemoryPermit {
+        let RequestPermit { mut permit, waits, bytes: weight } = working;
         let pool = match (waits, weight <= SMALL_BYTES) {
             (true, _) => &self.waits,
             (_, true) => &self.small,
             (_, false) => &self.large,
         };
-        pool.shrink(&mut held, bytes);
-        held
+        pool.shrink(&mut permit, bytes);
+        permit
     }
 
     /// Whether any request is waiting for memory to execute.
     #[must_use]
-    pub fn is_pressed(&self) -> bool {
-        self.small.is_pressed() || self.large.is_pressed()
+    pub fn has_waiters(&self) -> bool {
+        self.small.has_waiters() || self.large.has_waiters()
     }
 
     /// Bytes in use.
@@ -166,12 +166,12 @@ mod tests {
         let pool = Pool::new(10 * KIB);
         let first = pool.try_take(8 * KIB).expect("the pool has capacity");
         let mut large = pin!(pool.take(5 * KIB));
-        assert!(poll(large.as_mut()).is_pending() && pool.is_pressed());
+        assert!(poll(large.as_mut()).is_pending() && pool.has_waiters());
         assert!(pool.try_take(1).is_none(), "a waiter is queued");
         drop(first);
-        let Poll::Ready(held) = poll(large.as_mut()) else { panic!("the pool has capacity now") };
-        assert!(!pool.is_pressed() && pool.used() == 5 * KIB);
-        drop(held);
+        let Poll::Ready(permit) = poll(large.as_mut()) else { panic!("the pool has capacity now") };
+        assert!(!pool.has_waiters() && pool.used() == 5 * KIB);
+        drop(permit);
         assert_eq!(pool.used(), 0);
     }
 
@@ -181,9 +181,9 @@ mod tests {
         let _all = pool.try_take(5 * KIB).expect("an oversized request takes the whole pool");
         {
             let mut waits = pin!(pool.take(1));
-            assert!(poll(waits.as_mut()).is_pending() && pool.is_pressed());
+            assert!(poll(waits.as_mut()).is_pending() && pool.has_waiters());
         }
-        assert!(!pool.is_pressed());
+        assert!(!pool.has_waiters());
     }
 
     #[test]
@@ -191,16 +191,16 @@ mod tests {
         let plan = MemoryPlan {
             tail: 0,
             connections: 0,
-            arriving: 0,
-            hopping: 0,
-            leaving: 0,
+            receiving: 0,
+            forwarding: 0,
+            fetch_responses: 0,
             requests: 64 * KIB,
             waits: 16 * KIB,
             queued: 0,
             groups: 0,
             sessions: 0,
         };
-        let requests = Requests::new(&plan);
+        let requests = RequestPools::new(&plan);
         let mut waiting = Vec::new();
         let mut refused = 0;
         for _ in 0..20 {
@@ -212,7 +212,7 @@ mod tests {
             }
         }
         assert_eq!((waiting.len(), refused), (8, 12));
-        let mut rest = requests.answered(waiting.pop().expect("some wait"), 1);
+        let mut rest = requests.shrink_to_response(waiting.pop().expect("some wait"), 1);
         assert_eq!(rest.num_permits(), 1);
         drop(rest.split(1));
     }

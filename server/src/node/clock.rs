@@ -5,18 +5,18 @@
 //! A single node has only its own clock. A forward jump is ignored for [`JUMP_GRACE`], so that an operator can correct the clock before data is deleted.
 
 use super::Core;
-use millpond_runtime::{Nanos, Rt, Share, rt::timeout};
+use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
 use millpond_wire::messages::{Kind, Ping, Pong};
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 /// How often clocks are compared.
-const EVERY: Duration = Duration::from_secs(10);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 /// A node that does not respond within this time is left out.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clock skew above which a warning is logged, in milliseconds.
-const WRONG_MS: i64 = 60 * 1000;
+const SKEW_MS_MAX: i64 = 60 * 1000;
 /// How long a single node ignores a forward jump of its wall clock.
-const ALONE_WAIT: Duration = Duration::from_secs(3600);
+const JUMP_GRACE: Duration = Duration::from_secs(3600);
 
 /// A core's view of cluster time.
 #[derive(Debug, Default)]
@@ -47,18 +47,18 @@ fn median_ahead(mut others: Vec<i64>, nodes: usize, known: Option<i64>) -> Optio
     let (earlier, later) = (others[(answered - 1) / 2], others[answered / 2]);
     match known {
         Some(known) if later.abs_diff(known) < earlier.abs_diff(known) => Some(later),
-        None if later - earlier > WRONG_MS => None,
+        None if later - earlier > SKEW_MS_MAX => None,
         _ => Some(earlier),
     }
 }
 
 /// Returns the cluster time of a single node: its wall clock, unless that has jumped ahead of `known_ms`. `adopt_at` tracks when such a jump will be accepted.
-fn alone(wall_ms: i64, known_ms: Option<i64>, mono: Nanos, adopt_at: &mut Option<Nanos>) -> i64 {
-    let Some(known_ms) = known_ms.filter(|known_ms| wall_ms - known_ms > WRONG_MS) else {
+fn single_node_time(wall_ms: i64, known_ms: Option<i64>, mono: Nanos, adopt_at: &mut Option<Nanos>) -> i64 {
+    let Some(known_ms) = known_ms.filter(|known_ms| wall_ms - known_ms > SKEW_MS_MAX) else {
         *adopt_at = None;
         return wall_ms;
     };
-    let until = *adopt_at.get_or_insert(mono + ALONE_WAIT.as_nanos() as Nanos);
+    let until = *adopt_at.get_or_insert(mono + JUMP_GRACE.as_nanos() as Nanos);
     if mono < until {
         return known_ms;
     }
@@ -86,12 +86,12 @@ impl<R: Rt> Core<R> {
     /// Spawns the task on core 0 that periodically compares node clocks and publishes the result to all cores.
     pub fn compare_clocks(self: &Rc<Self>) {
         let core = Rc::clone(self);
-        self.rt.spawn("compare clocks", Share::Background, async move {
+        self.rt.spawn("compare clocks", SchedulingClass::Background, async move {
             let (mut adopt_at, mut was_wrong) = (None, false);
             while !core.stopping.get() {
                 core.compare_once(&mut adopt_at).await;
                 let error_ms = core.clock_error_ms();
-                let is_wrong = error_ms > WRONG_MS as u64;
+                let is_wrong = error_ms > SKEW_MS_MAX as u64;
                 if is_wrong && !was_wrong {
                     tracing::warn!(
                         seconds = error_ms / 1000,
@@ -99,7 +99,7 @@ impl<R: Rt> Core<R> {
                     );
                 }
                 was_wrong = is_wrong;
-                core.rt.sleep(EVERY).await;
+                core.rt.sleep(COMPARE_INTERVAL).await;
             }
         });
     }
@@ -107,17 +107,17 @@ impl<R: Rt> Core<R> {
     async fn compare_once(self: &Rc<Self>, adopt_at: &mut Option<Nanos>) {
         let others = self.cluster.others();
         let now_ms = if others.is_empty() {
-            alone(self.rt.wall_ms(), self.cluster_ms(), self.rt.mono(), adopt_at)
+            single_node_time(self.rt.wall_ms(), self.cluster_ms(), self.rt.mono(), adopt_at)
         } else {
             // The wall clock may jump during the exchange, so times are compared as offsets from the monotonic clock.
             let mono_ms = || (self.rt.mono() / 1_000_000) as i64;
             let mut there = Vec::with_capacity(others.len());
             for node in &others {
-                let asked_ms = mono_ms();
-                let answer = timeout(&self.rt, ANSWER_MAX, self.ask_node::<Pong>(*node, Kind::Ping, &Ping {})).await;
+                let sent_ms = mono_ms();
+                let response = timeout(&self.rt, PING_TIMEOUT, self.call_node::<Pong>(*node, Kind::Ping, &Ping {})).await;
                 // Older versions do not report their clock.
-                if let Some(wall_ms) = answer.ok().and_then(Result::ok).map(|pong| pong.wall_ms).filter(|ms| *ms != 0) {
-                    there.push(wall_ms - (asked_ms + mono_ms()) / 2);
+                if let Some(wall_ms) = response.ok().and_then(Result::ok).map(|pong| pong.wall_ms).filter(|ms| *ms != 0) {
+                    there.push(wall_ms - (sent_ms + mono_ms()) / 2);
                 }
             }
             let here = self.rt.wall_ms() - mono_ms();
@@ -134,7 +134,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Configures this core's logs to apply retention by cluster time, and only on the leader. Followers adopt the leader's log start offset.
-    pub(super) fn keep_time(self: &Rc<Self>) {
+    pub(super) fn install_retention_rules(self: &Rc<Self>) {
         for log in self.logs.values() {
             let (clock, decides) = (Rc::downgrade(self), Rc::downgrade(self));
             log.set_retention_rules(
@@ -171,13 +171,13 @@ mod tests {
 
     #[test]
     fn single_node_accepts_forward_jump_after_grace_period() {
-        let (mut adopt_at, hour) = (None, ALONE_WAIT.as_nanos() as Nanos);
-        assert_eq!(alone(5_000, None, 0, &mut adopt_at), 5_000);
-        assert_eq!(alone(6_000, Some(5_900), 1, &mut adopt_at), 6_000);
-        assert_eq!(alone(900_000, Some(7_000), 2, &mut adopt_at), 7_000);
-        assert_eq!(alone(901_000, Some(8_000), 1 + hour, &mut adopt_at), 8_000);
-        assert_eq!(alone(902_000, Some(9_000), 2 + hour, &mut adopt_at), 902_000);
-        assert_eq!(alone(10, Some(900_000), 3, &mut adopt_at), 10, "a backward jump is accepted: it deletes less");
+        let (mut adopt_at, hour) = (None, JUMP_GRACE.as_nanos() as Nanos);
+        assert_eq!(single_node_time(5_000, None, 0, &mut adopt_at), 5_000);
+        assert_eq!(single_node_time(6_000, Some(5_900), 1, &mut adopt_at), 6_000);
+        assert_eq!(single_node_time(900_000, Some(7_000), 2, &mut adopt_at), 7_000);
+        assert_eq!(single_node_time(901_000, Some(8_000), 1 + hour, &mut adopt_at), 8_000);
+        assert_eq!(single_node_time(902_000, Some(9_000), 2 + hour, &mut adopt_at), 902_000);
+        assert_eq!(single_node_time(10, Some(900_000), 3, &mut adopt_at), 10, "a backward jump is accepted: it deletes less");
         assert_eq!(adopt_at, None);
     }
 }

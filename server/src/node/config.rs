@@ -3,7 +3,7 @@
 use crate::{
     catalog::PARTITIONS_DEFAULT,
     coordinator::Retention,
-    security::{PrincipalRules, Strangers},
+    security::{PrincipalRules, FakeCredentials},
 };
 use millpond_log::LogConfig;
 use millpond_raft::RaftConfig;
@@ -24,7 +24,7 @@ const OPEN_SEGMENTS_PART: u64 = 4;
 /// Maximum open segments per log directory. Large enough that a thousand active partitions need no reopen per write.
 const OPEN_SEGMENTS_MAX: u64 = 4096;
 /// Open files per log directory besides cached segments: journal files and segments being written, compacted or deleted.
-const OTHER_FILES_PER_HOME: usize = 64;
+const OTHER_FILES_PER_LOG_DIR: usize = 64;
 /// File descriptors outside log directories: rings, HTTP, connections between nodes.
 const OTHER_FILES: usize = 256;
 /// Connections allowed per core however low the open file limit is.
@@ -52,7 +52,7 @@ pub struct NodeConfig {
     /// Whether authentication is required: SASL for clients, certificates for nodes.
     pub authenticate: bool,
     /// Source of fake credentials for logins with unknown user names.
-    pub strangers: Strangers,
+    pub fake_credentials: FakeCredentials,
     /// Rack of this node, or empty. Replicas of a partition are spread over racks.
     pub rack: String,
     /// Seed nodes of the cluster to join. Empty if the node bootstraps a cluster or is already a member.
@@ -111,11 +111,11 @@ pub struct MemoryPlan {
     /// Connections, [`NodeConfig::connection_bytes`] each. At the limit, new ones are refused.
     pub connections: usize,
     /// Receive buffers, excluding the first bytes of each. At the limit, a frame waits.
-    pub arriving: usize,
+    pub receiving: usize,
     /// Batches being forwarded to another core. At the limit, producers wait.
-    pub hopping: usize,
+    pub forwarding: usize,
     /// Unsent fetch responses. At the limit, fetches wait.
-    pub leaving: usize,
+    pub fetch_responses: usize,
     /// Executing requests and their unsent responses. At the limit, requests queue.
     pub requests: usize,
     /// Fetches that wait for records. At the limit, a fetch polls instead.
@@ -134,37 +134,37 @@ pub const CONNECTION_BYTES: usize = 8 * 1024;
 impl MemoryPlan {
     /// Sum of all budgets, including the tails of `log_dirs` log directories.
     #[must_use]
-    pub fn total(&self, homes: usize) -> usize {
-        let Self { tail, connections, arriving, hopping, leaving, requests, waits, queued, groups, sessions } = *self;
-        tail * homes + connections + arriving + hopping + leaving + requests + waits + queued + groups + sessions
+    pub fn total(&self, log_dirs: usize) -> usize {
+        let Self { tail, connections, receiving, forwarding, fetch_responses, requests, waits, queued, groups, sessions } = *self;
+        tail * log_dirs + connections + receiving + forwarding + fetch_responses + requests + waits + queued + groups + sessions
     }
 
     /// Maximum frame size, excluding the length prefix. Half of the receive budget is reserved for one frame that overflows the other half.
     #[must_use]
     pub fn frame_bytes_max(&self) -> usize {
-        FRAME_BYTES_MAX.min(self.arriving / 2)
+        FRAME_BYTES_MAX.min(self.receiving / 2)
     }
 
     /// Maximum size of a fetch response, chosen so that several fit in the budget. A single batch may exceed it.
     #[must_use]
     pub fn fetch_bytes_max(&self) -> usize {
-        FETCH_BYTES_MAX.min(self.leaving / 8)
+        FETCH_BYTES_MAX.min(self.fetch_responses / 8)
     }
 }
 
 impl NodeConfig {
     /// Divides the memory over `cores` cores with `log_dirs` log directories in total.
     #[must_use]
-    pub fn memory_plan(&self, cores: usize, homes: usize) -> MemoryPlan {
-        let (cores, homes) = (cores.max(1), homes.max(1));
+    pub fn memory_plan(&self, cores: usize, log_dirs: usize) -> MemoryPlan {
+        let (cores, log_dirs) = (cores.max(1), log_dirs.max(1));
         let memory = self.memory_bytes.max(MEMORY_PER_CORE_MIN * cores);
         let core = memory / cores;
         MemoryPlan {
-            tail: memory / 4 / homes,
+            tail: memory / 4 / log_dirs,
             connections: core / 8,
-            arriving: core / 8,
-            leaving: core / 8,
-            hopping: core / 16,
+            receiving: core / 8,
+            fetch_responses: core / 8,
+            forwarding: core / 16,
             requests: core / 16,
             waits: core / 32,
             queued: core / 32,
@@ -174,17 +174,17 @@ impl NodeConfig {
     }
 
     /// Maximum open segments for each of `log_dirs` log directories.
-    fn open_segments_max(&self, homes: usize) -> usize {
-        let open = (sys::open_files().soft / OPEN_SEGMENTS_PART / homes.max(1) as u64).min(OPEN_SEGMENTS_MAX);
+    fn open_segments_max(&self, log_dirs: usize) -> usize {
+        let open = (sys::open_files().soft / OPEN_SEGMENTS_PART / log_dirs.max(1) as u64).min(OPEN_SEGMENTS_MAX);
         self.log.open_segments_max.max(open as usize)
     }
 
     /// Maximum client connections per core, bounded by memory and the open file limit. Descriptors for storage and peer links are reserved first.
     #[must_use]
-    pub fn connections_per_core(&self, cores: usize, homes: usize) -> usize {
-        let other_files = homes * (self.open_segments_max(homes) + OTHER_FILES_PER_HOME) + OTHER_FILES;
+    pub fn connections_per_core(&self, cores: usize, log_dirs: usize) -> usize {
+        let other_files = log_dirs * (self.open_segments_max(log_dirs) + OTHER_FILES_PER_LOG_DIR) + OTHER_FILES;
         let by_files = (sys::open_files().soft as usize).saturating_sub(other_files) / cores.max(1);
-        let by_memory = self.memory_plan(cores, homes).connections / self.connection_bytes();
+        let by_memory = self.memory_plan(cores, log_dirs).connections / self.connection_bytes();
         self.connections_max.min(by_memory).min(by_files.max(CONNECTIONS_MIN))
     }
 
@@ -196,17 +196,17 @@ impl NodeConfig {
 
     /// Settings of one log directory.
     #[must_use]
-    pub fn log_config(&self, home: u16, cores: usize, homes: usize) -> LogConfig {
-        let tail = self.memory_plan(cores, homes).tail;
+    pub fn log_config(&self, log_dir: u16, cores: usize, log_dirs: usize) -> LogConfig {
+        let tail = self.memory_plan(cores, log_dirs).tail;
         // Unsynced bytes are held twice: in the tail and in the journal commit that writes them.
         let unsynced = self.log.unsynced_bytes_max.min(tail / 8);
         LogConfig {
-            home,
+            log_dir,
             tail_bytes_max: tail,
             unsynced_bytes_max: unsynced,
-            flush_bytes_max: self.log.flush_bytes_max.min(unsynced),
-            settle_bytes: self.log.settle_bytes.min(tail / 4),
-            open_segments_max: self.open_segments_max(homes),
+            commit_bytes_max: self.log.commit_bytes_max.min(unsynced),
+            flush_threshold_bytes: self.log.flush_threshold_bytes.min(tail / 4),
+            open_segments_max: self.open_segments_max(log_dirs),
             ..self.log.clone()
         }
     }

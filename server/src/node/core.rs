@@ -2,19 +2,19 @@
 
 use super::{
     NodeConfig, Shared,
-    budget::{Pool, Requests},
+    budget::{Pool, RequestPools},
     clock::Clock,
     cluster::Cluster,
     config::MemoryPlan,
-    groups::Seat,
-    hold::Holding,
+    groups::CoordinatorHandle,
+    transfer_queue::TransferQueues,
     mesh::Call,
     partition::Partition,
-    produce::{Accepts, Landing, Validator},
+    produce::{ProduceRules, ForwardedQueue, Validator},
     shared::Identity,
 };
 use crate::{
-    catalog::{Catalog, Home},
+    catalog::{Catalog, LogDirId},
     metrics::CoreSnapshot,
     quota::Quotas,
 };
@@ -30,13 +30,13 @@ use std::{
 use tokio::sync::Notify;
 
 /// Routing entry of one partition, for the hot path.
-pub struct Place<R: Rt> {
+pub struct PartitionRoute<R: Rt> {
     /// Its log.
     pub group: GroupId,
     /// The core that owns it.
     pub core: CoreId,
     /// Whether this node has it, or a replica of it.
-    pub lives: bool,
+    pub is_local: bool,
     /// The partition, if this core owns it.
     pub here: Option<Rc<Partition<R>>>,
     /// Whether `min.insync.replicas` exceeds the replication factor.
@@ -48,9 +48,9 @@ pub struct Route<R: Rt> {
     /// Whether the topic is internal, and so read-only for clients.
     pub internal: bool,
     /// Validation rules for produced batches.
-    pub accepts: Accepts,
+    pub accepts: ProduceRules,
     /// Routing entries, indexed by partition number.
-    pub places: Vec<Place<R>>,
+    pub partitions: Vec<PartitionRoute<R>>,
 }
 
 /// State owned by one core. Cells are borrowed only briefly, never across an await.
@@ -64,9 +64,9 @@ pub struct Core<R: Rt> {
     /// Identity of this node.
     pub identity: Identity,
     /// Logs owned by this core, by log directory.
-    pub logs: BTreeMap<Home, Log<R>>,
+    pub logs: BTreeMap<LogDirId, Log<R>>,
     /// Raft driver of each log directory.
-    pub drivers: BTreeMap<Home, Driver<R>>,
+    pub drivers: BTreeMap<LogDirId, Driver<R>>,
     /// Peers and cached leaders.
     pub cluster: Cluster,
     /// Cluster time.
@@ -78,7 +78,7 @@ pub struct Core<R: Rt> {
     /// Routing table derived from the catalog, by topic name.
     pub routes: RefCell<BTreeMap<String, Rc<Route<R>>>>,
     /// Coordinators on this core, by partition of `__consumer_offsets`.
-    pub coordinators: RefCell<BTreeMap<u32, Rc<Seat>>>,
+    pub coordinators: RefCell<BTreeMap<u32, Rc<CoordinatorHandle>>>,
     /// Set when the catalog has changed and the coordinators have not been updated yet.
     pub(super) coordinators_behind: Cell<bool>,
     /// Client quotas.
@@ -88,24 +88,24 @@ pub struct Core<R: Rt> {
     /// How the core's memory is divided.
     pub plan: MemoryPlan,
     /// Memory for batches on their way to other cores.
-    pub(super) hopping: Pool,
+    pub(super) forwarding: Pool,
     /// Memory for unsent fetch responses.
-    pub leaving: Pool,
+    pub fetch_responses: Pool,
     /// Memory for executing requests and their responses.
-    pub requests: Requests,
+    pub requests: RequestPools,
     /// Set once the core stops accepting requests.
     pub stopping: Cell<bool>,
     pub(super) validator: Validator,
-    pub(super) landing: Landing,
-    pub(super) holding: Holding,
+    pub(super) forwarded: ForwardedQueue,
+    pub(super) transfer_queues: TransferQueues,
     pub(super) mesh: Vec<Sender<Call<R>>>,
-    pub(super) meta_turn: tokio::sync::Mutex<()>,
+    pub(super) meta_lock: tokio::sync::Mutex<()>,
     /// Held while a coordinator is loaded.
-    pub(super) seats_turn: tokio::sync::Mutex<()>,
+    pub(super) coordinator_load_lock: tokio::sync::Mutex<()>,
     /// Next offset of the metadata log to apply; core 0 only.
     pub(super) meta_next: Cell<Offset>,
     /// Notified when `meta_next` advances.
-    pub(super) meta_followed: Notify,
+    pub(super) meta_applied: Notify,
     pub(super) producer_ids: RefCell<std::ops::Range<u64>>,
 }
 
@@ -117,12 +117,12 @@ impl<R: Rt> Core<R> {
         config: Arc<NodeConfig>,
         shared: Arc<Shared>,
         identity: Identity,
-        logs: BTreeMap<Home, Log<R>>,
+        logs: BTreeMap<LogDirId, Log<R>>,
         mesh: Vec<Sender<Call<R>>>,
     ) -> Rc<Self> {
-        let plan = config.memory_plan(mesh.len(), usize::from(identity.homes));
+        let plan = config.memory_plan(mesh.len(), usize::from(identity.log_dirs));
         let drive = |log: &Log<R>| Driver::start(rt.clone(), log.clone(), RaftConfig { seed: rt.rand(), ..config.raft.clone() });
-        let drivers = logs.iter().map(|(home, log)| (*home, drive(log))).collect();
+        let drivers = logs.iter().map(|(log_dir, log)| (*log_dir, drive(log))).collect();
         let core = Rc::new(Self {
             drivers,
             cluster: Cluster::default(),
@@ -139,18 +139,18 @@ impl<R: Rt> Core<R> {
             coordinators_behind: Cell::new(false),
             quotas: RefCell::new(Quotas::new()),
             plan,
-            hopping: Pool::new(plan.hopping),
-            leaving: Pool::new(plan.leaving),
-            requests: Requests::new(&plan),
+            forwarding: Pool::new(plan.forwarding),
+            fetch_responses: Pool::new(plan.fetch_responses),
+            requests: RequestPools::new(&plan),
             stopping: Cell::new(false),
             validator: Validator::default(),
-            landing: Landing::default(),
-            holding: Holding::default(),
+            forwarded: ForwardedQueue::default(),
+            transfer_queues: TransferQueues::default(),
             mesh,
-            meta_turn: tokio::sync::Mutex::new(()),
-            seats_turn: tokio::sync::Mutex::new(()),
+            meta_lock: tokio::sync::Mutex::new(()),
+            coordinator_load_lock: tokio::sync::Mutex::new(()),
             meta_next: Cell::new(Offset(0)),
-            meta_followed: Notify::new(),
+            meta_applied: Notify::new(),
             producer_ids: RefCell::new(0..0),
             config,
         });
@@ -163,7 +163,7 @@ impl<R: Rt> Core<R> {
             });
         }
         core.watch_leaders();
-        core.keep_time();
+        core.install_retention_rules();
         core
     }
 
@@ -186,14 +186,14 @@ impl<R: Rt> Core<R> {
 
     /// Number of log directories across all cores.
     #[must_use]
-    pub fn homes(&self) -> u16 {
-        self.identity.homes
+    pub fn log_dirs(&self) -> u16 {
+        self.identity.log_dirs
     }
 
     /// The core that owns a log directory.
     #[must_use]
-    pub fn owner(&self, home: Home) -> CoreId {
-        CoreId(home.0 % self.mesh.len() as u16)
+    pub fn owner(&self, log_dir: LogDirId) -> CoreId {
+        CoreId(log_dir.0 % self.mesh.len() as u16)
     }
 
     /// The topic of this name.
@@ -217,13 +217,13 @@ impl<R: Rt> Core<R> {
     /// Tracked memory of in-flight requests, in bytes: forwarded batches, executing requests and unsent responses.
     #[must_use]
     pub fn request_bytes(&self) -> u64 {
-        (self.hopping.used() + self.leaving.used() + self.requests.used()) as u64
+        (self.forwarding.used() + self.fetch_responses.used() + self.requests.used()) as u64
     }
 
     /// Stops accepting requests and wakes waiting fetches so that they return the available data.
     pub fn begin_stop(&self) {
         self.stopping.set(true);
-        self.meta_followed.notify_waiters();
+        self.meta_applied.notify_waiters();
         self.partitions.borrow().values().for_each(|p| p.wake());
     }
 }

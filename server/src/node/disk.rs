@@ -1,7 +1,7 @@
 //! Space on the disks of the data directory.
 
 use super::Core;
-use crate::boot::identity::home_name;
+use crate::boot::identity::log_dir_name;
 use millpond_runtime::Rt;
 use millpond_wire::messages::DiskSpace;
 
@@ -10,9 +10,9 @@ impl<R: Rt> Core<R> {
     pub async fn disk_space(&self) -> DiskSpace {
         let reserve_bytes = self.config.log.disk_reserve_bytes;
         let mut fullest: Option<DiskSpace> = None;
-        for (home, log) in &self.logs {
+        for (log_dir, log) in &self.logs {
             // Disk errors are reported by the write path.
-            let Ok(space) = self.rt.space(&self.config.data.join(home_name(home.0))).await else { continue };
+            let Ok(space) = self.rt.space(&self.config.data.join(log_dir_name(log_dir.0))).await else { continue };
             let is_full = space.free < reserve_bytes || log.stats().disk_full;
             let disk = DiskSpace { free_bytes: space.free, total_bytes: space.total, reserve_bytes, is_full };
             fullest = fuller(fullest, Some(disk));

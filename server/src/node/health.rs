@@ -16,17 +16,17 @@ use std::{
 };
 
 /// A node that does not respond within this time is considered down.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum partitions listed per category.
-const NAMED_MAX: usize = 1_000;
+const LISTED_MAX: usize = 1_000;
 /// Maximum lag, in entries, of a replica that counts as in sync.
-pub(super) const BEHIND: u64 = 1_000;
+pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Health of a partition's target replicas, as seen by its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Copies {
+pub(super) struct ReplicaHealth {
     /// Whether a replica is missing, unresponsive or lagging.
-    pub(super) lacking: bool,
+    pub(super) under_replicated: bool,
     /// Lag of the slowest replica, in entries.
     pub(super) lag_entries: u64,
 }
@@ -41,7 +41,7 @@ impl<R: Rt> Core<R> {
             all.behind.extend(here.behind);
             all.broken.extend(here.broken);
             all.leads_with_others += here.leads_with_others;
-            all.hears.extend(here.hears);
+            all.live_peers.extend(here.live_peers);
             all.disk = fuller(all.disk, here.disk);
         }
         Ok(all)
@@ -58,16 +58,16 @@ impl<R: Rt> Core<R> {
                 report.leads.push(group.0);
                 let catalog = self.catalog.borrow();
                 let found = catalog.partition_of(group).and_then(|(topic, n)| topic.partitions.get(n as usize));
-                if found.and_then(|partition| self.copies(partition)).is_some_and(|copies| copies.lacking) {
+                if found.and_then(|partition| self.replica_health(partition)).is_some_and(|copies| copies.under_replicated) {
                     report.behind.push(group.0);
                 }
             }
         }
-        report.hears = self
+        report.live_peers = self
             .cluster
             .others()
             .into_iter()
-            .filter(|node| self.drivers.values().any(|driver| driver.hears(*node)))
+            .filter(|node| self.drivers.values().any(|driver| driver.is_peer_alive(*node)))
             .map(|node| node.0)
             .collect();
         report.broken = self.drivers.values().flat_map(millpond_raft::Driver::all_broken).map(|group| group.0).collect();
@@ -75,17 +75,17 @@ impl<R: Rt> Core<R> {
     }
 
     /// Returns the health of the target replicas of a partition led by this core; `None` if it is unreplicated.
-    pub(super) fn copies(&self, partition: &Partition) -> Option<Copies> {
-        let (driver, wanted) = (self.drivers.get(&partition.home)?, &partition.replicas.as_ref()?.wanted);
+    pub(super) fn replica_health(&self, partition: &Partition) -> Option<ReplicaHealth> {
+        let (driver, wanted) = (self.drivers.get(&partition.log_dir)?, &partition.replicas.as_ref()?.wanted);
         let matched = |id| driver.matched_by(partition.group, id).map(|index| index.0);
         let Some(last) = driver.status(partition.group).and_then(|status| matched(status.me)) else {
-            return Some(Copies { lacking: true, lag_entries: 0 });
+            return Some(ReplicaHealth { under_replicated: true, lag_entries: 0 });
         };
-        let mut copies = Copies::default();
+        let mut copies = ReplicaHealth::default();
         for replica in wanted {
             let lag = last.saturating_sub(matched(replica.id).unwrap_or(0));
-            let there = replica.node == self.identity.node_id || driver.hears(NodeId(replica.node));
-            copies.lacking |= !there || matched(replica.id).is_none() || lag > BEHIND;
+            let there = replica.node == self.identity.node_id || driver.is_peer_alive(NodeId(replica.node));
+            copies.under_replicated |= !there || matched(replica.id).is_none() || lag > LAG_ENTRIES_MAX;
             copies.lag_entries = copies.lag_entries.max(lag);
         }
         Some(copies)
@@ -99,20 +99,20 @@ impl<R: Rt> Core<R> {
     ) -> BTreeMap<u64, Vec<u64>> {
         let mut relayed = BTreeMap::new();
         for (id, _) in nodes.iter().filter(|(id, _)| !reports.contains_key(id)) {
-            let Some((relay, _)) = reports.iter().find(|(_, report)| report.hears.contains(id)) else { continue };
+            let Some((relay, _)) = reports.iter().find(|(_, report)| report.live_peers.contains(id)) else { continue };
             let groups = {
                 let catalog = self.catalog.borrow();
                 let there = catalog.topics().flat_map(|topic| &topic.partitions).filter(|p| p.nodes().contains(id));
                 there.map(|partition| partition.group.0).collect()
             };
-            let asked = Leads { groups, ..Leads::default() };
-            let told = if *relay == self.identity.node_id {
-                Ok(Ok(self.who_leads(asked)))
+            let request = Leads { groups, ..Leads::default() };
+            let response = if *relay == self.identity.node_id {
+                Ok(Ok(self.cached_leaders(request)))
             } else {
-                timeout(&self.rt, ANSWER_MAX, self.ask_node::<Leads>(NodeId(*relay), Kind::WhoLeads, &asked)).await
+                timeout(&self.rt, REPORT_TIMEOUT, self.call_node::<Leads>(NodeId(*relay), Kind::WhoLeads, &request)).await
             };
-            let Ok(Ok(told)) = told else { continue };
-            relayed.insert(*id, told.groups.iter().zip(&told.nodes).filter(|(_, node)| *node == id).map(|(group, _)| *group).collect());
+            let Ok(Ok(response)) = response else { continue };
+            relayed.insert(*id, response.groups.iter().zip(&response.nodes).filter(|(_, node)| *node == id).map(|(group, _)| *group).collect());
         }
         relayed
     }
@@ -126,7 +126,7 @@ impl<R: Rt> Core<R> {
             let report = if *id == me {
                 Some(self.report_node().await?)
             } else {
-                timeout(&self.rt, ANSWER_MAX, self.ask_node(NodeId(*id), Kind::NodeReport, &NodeReport {})).await.ok().and_then(Result::ok)
+                timeout(&self.rt, REPORT_TIMEOUT, self.call_node(NodeId(*id), Kind::NodeReport, &NodeReport {})).await.ok().and_then(Result::ok)
             };
             if let Some(report) = report {
                 reports.insert(*id, report);
@@ -142,7 +142,7 @@ impl<R: Rt> Core<R> {
                 .topics()
                 .filter(|t| t.name != META)
                 .flat_map(|t| &t.partitions)
-                .filter(|p| p.lives_on(*id) != crate::catalog::Lives::Elsewhere)
+                .filter(|p| p.hosting_on(*id) != crate::catalog::Hosting::Elsewhere)
                 .count() as u64,
             leads: reports.get(id).map_or(0, |report| report.leads.iter().filter(|group| **group != META_GROUP.0).count() as u64),
             leads_with_others: reports.get(id).map_or(0, |report| report.leads_with_others),
@@ -152,7 +152,7 @@ impl<R: Rt> Core<R> {
         let behind: BTreeSet<u64> = reports.values().flat_map(|report| &report.behind).copied().collect();
         let broken: BTreeSet<u64> = reports.values().flat_map(|report| &report.broken).copied().collect();
         let named = |which: &dyn Fn(&Partition) -> bool| {
-            let mut left = NAMED_MAX;
+            let mut left = LISTED_MAX;
             let mut all = Vec::new();
             for topic in catalog.topics() {
                 let some = topic.partitions.iter().enumerate().filter(|(_, p)| which(p)).map(|(n, _)| n as u32);
@@ -178,7 +178,7 @@ impl<R: Rt> Core<R> {
                     || behind.contains(&p.group.0)
                     || broken.contains(&p.group.0)
                     || down(p)
-                    || p.replicas.as_ref().is_some_and(|r| !r.is_settled())
+                    || p.replicas.as_ref().is_some_and(|r| !r.is_converged())
             }),
         })
     }

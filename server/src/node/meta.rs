@@ -3,23 +3,23 @@
 //! Changes are serialized on core 0 of the node that leads the meta group, or of a single node. Each is planned, appended to `__meta` as one batch and applied once durable. The response is sent after all cores of that node have applied it. Every node, including the leader, applies `__meta` record by record. Startup completes a change that a crash interrupted.
 
 use super::{
-    await_room,
+    await_capacity,
     core::Core,
-    follow::FollowError,
-    mesh::Lost,
+    apply_metadata::ApplyError,
+    mesh::CoreStopped,
     not_owner,
     partition::{Partition, Pending},
-    produce::ROOM_WAIT,
+    produce::CAPACITY_WAIT,
     shared::Stage,
 };
 use crate::{
     boot::load,
-    catalog::{Catalog, CatalogError, Home, META, META_GROUP, Node, NodeState, Plan, Replica, Topic},
+    catalog::{Catalog, CatalogError, LogDirId, META, META_GROUP, Node, NodeState, Plan, Replica, Topic},
     keyed::Record,
 };
 use millpond_batch::{Builder, Compression, Header, builder::NO_HEADERS};
 use millpond_log::LogError;
-use millpond_runtime::{CoreId, GroupId, Offset, Rt, Share, Term, rt::timeout};
+use millpond_runtime::{CoreId, GroupId, Offset, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure, InitProducerReply, RebalanceReply,
 };
@@ -32,7 +32,7 @@ const PRODUCER_IDS: u64 = 1_000;
 const PRODUCER_ID_SECRET_BITS: u32 = 24;
 
 /// Retry delay when the log has no capacity to persist the catalog's commit index.
-const KEEP_AGAIN: Duration = Duration::from_millis(20);
+const PERSIST_RETRY: Duration = Duration::from_millis(20);
 
 /// A change of the catalog.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ pub enum Change {
     /// Record the current replicas of groups.
     Moved(Vec<(GroupId, Vec<Replica>)>),
     /// Rebuild failed replicas.
-    Renew(Vec<(GroupId, Replica)>),
+    Rebuild(Vec<(GroupId, Replica)>),
     /// Repair the target replica assignments.
     Heal,
     /// Spread replicas and leaders evenly; `true` for a dry run.
@@ -103,8 +103,8 @@ impl<R: Rt> Core<R> {
     }
 
     async fn change_here(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
-        let _turn = self.meta_turn.lock().await;
-        let term = self.know_all().await?;
+        let _guard = self.meta_lock.lock().await;
+        let term = self.ensure_meta_leader().await?;
         let mut done = Changed::default();
         let planned = self.plan(&change, &mut done).map_err(|e| e.failure());
         let dry = matches!(&change, Change::Create(CreateTopic { dry_run: true, .. }) | Change::Rebalance(true));
@@ -120,9 +120,9 @@ impl<R: Rt> Core<R> {
             return Err(Failure::new(Code::Unavailable, message, "retry").retry_after(100));
         }
         (done.topic, done.changed) = (plan.topic.clone(), plan.changes());
-        if let (Change::Create(asked), Some(topic)) = (&change, &plan.topic) {
+        if let (Change::Create(request), Some(topic)) = (&change, &plan.topic) {
             // An earlier attempt of this request may have created the topic and lost its response.
-            done.changed |= topic.is_by(asked.attempt) && !asked.dry_run;
+            done.changed |= topic.was_created_by(request.attempt) && !request.dry_run;
         }
         if !dry {
             self.commit_plan(plan, term).await?;
@@ -131,11 +131,11 @@ impl<R: Rt> Core<R> {
     }
 
     /// Checks that this node leads the meta group and waits until its catalog is up to date. Returns the term in which changes can be planned.
-    pub async fn know_all(self: &Rc<Self>) -> Result<Term, Failure> {
+    pub async fn ensure_meta_leader(self: &Rc<Self>) -> Result<Term, Failure> {
         let meta = self.meta()?;
         let term = meta.serves()?;
         let end = meta.state()?.high_watermark;
-        self.followed(end).await?;
+        self.wait_meta_applied(end).await?;
         Ok(term)
     }
 
@@ -145,7 +145,7 @@ impl<R: Rt> Core<R> {
 
     fn plan(&self, change: &Change, done: &mut Changed) -> Result<Plan, CatalogError> {
         let catalog = self.catalog.borrow();
-        let homes = catalog.homes(self.homes());
+        let log_dirs = catalog.log_dirs(self.log_dirs());
         match change {
             Change::Create(c) => {
                 let mut c = c.clone();
@@ -155,9 +155,9 @@ impl<R: Rt> Core<R> {
                 if c.replication == 0 {
                     c.replication = self.config.topics.replication.unwrap_or(0);
                 }
-                catalog.plan_create(&c, homes)
+                catalog.plan_create(&c, log_dirs)
             }
-            Change::Alter(c) => catalog.plan_alter(c, homes),
+            Change::Alter(c) => catalog.plan_alter(c, log_dirs),
             Change::Delete(c) => catalog.plan_delete(c),
             Change::Quota(c) => catalog.plan_quota(c),
             Change::User(c) => catalog.plan_user(c),
@@ -171,9 +171,9 @@ impl<R: Rt> Core<R> {
                 plan
             }),
             Change::NodeState(id, state) => catalog.plan_node_state(*id, *state),
-            Change::NodeGone(id) => catalog.plan_node_gone(*id),
+            Change::NodeGone(id) => catalog.plan_node_removal(*id),
             Change::Moved(moved) => Ok(catalog.plan_moved(moved)),
-            Change::Renew(broken) => Ok(catalog.plan_renew(broken)),
+            Change::Rebuild(broken) => Ok(catalog.plan_rebuild(broken)),
             Change::Heal => Ok(catalog.plan_heal()),
             Change::Rebalance(_) => {
                 let (plan, moves) = catalog.plan_rebalance();
@@ -190,32 +190,32 @@ impl<R: Rt> Core<R> {
         }
         let meta = self.meta()?;
         if matches!(self.shared.stage(), Stage::Serving { .. }) {
-            await_room(&self.rt, &meta.log, ROOM_WAIT).await;
-        } else if !meta.log.room() {
+            await_capacity(&self.rt, &meta.log, CAPACITY_WAIT).await;
+        } else if !meta.log.has_capacity() {
             // Startup on a full disk frees space and cannot proceed without this change.
-            let _ = timeout(&self.rt, ROOM_WAIT, meta.log.wait_room()).await;
+            let _ = timeout(&self.rt, CAPACITY_WAIT, meta.log.wait_for_capacity()).await;
         }
         if meta.serves()? != term {
             // Another leader may have changed the catalog since the plan was made.
             return Err(not_owner(None));
         }
         let mut pending = append_records(&self.rt, &meta, &plan.records)?;
-        pending.settle(&meta.log).await?;
-        self.followed(pending.base_offset.plus(1)).await
+        pending.wait_durable(&meta.log).await?;
+        self.wait_meta_applied(pending.base_offset.plus(1)).await
     }
 
     /// Waits until the metadata log is applied up to `offset`, exclusive. Core 0 only.
-    async fn followed(&self, offset: Offset) -> Result<(), Failure> {
+    async fn wait_meta_applied(&self, offset: Offset) -> Result<(), Failure> {
         loop {
-            let mut followed = std::pin::pin!(self.meta_followed.notified());
-            followed.as_mut().enable();
+            let mut applied = std::pin::pin!(self.meta_applied.notified());
+            applied.as_mut().enable();
             if self.meta_next.get() >= offset {
                 return Ok(());
             }
             if self.stopping.get() {
-                return Err(Lost.into());
+                return Err(CoreStopped.into());
             }
-            followed.await;
+            applied.await;
         }
     }
 
@@ -224,35 +224,35 @@ impl<R: Rt> Core<R> {
         self.at(CoreId(0), |core| async move {
             let meta = core.meta()?;
             if meta.is_replica() {
-                let driver = core.drivers.get(&crate::catalog::Home(0)).ok_or_else(|| internal("log directory 0 is not owned by core 0"))?;
+                let driver = core.drivers.get(&crate::catalog::LogDirId(0)).ok_or_else(|| internal("log directory 0 is not owned by core 0"))?;
                 let again = |e: millpond_raft::ReadError| Failure::new(Code::Unavailable, e.to_string(), "retry").retry_after(50);
                 driver.read_index(META_GROUP).await.map_err(again)?;
             }
             let end = meta.state()?.high_watermark;
-            core.followed(end).await
+            core.wait_meta_applied(end).await
         })
         .await?
     }
 
     /// Starts applying the metadata log from `end`, up to which the catalog was loaded. Core 0 only.
-    pub fn meta_begins(self: &Rc<Self>, end: Offset) {
+    pub fn start_meta_apply(self: &Rc<Self>, end: Offset) {
         self.meta_next.set(end);
-        self.follow_meta();
+        self.spawn_meta_apply();
     }
 
     /// Spawns the task that applies committed metadata on all local cores. Core 0 only.
-    fn follow_meta(self: &Rc<Self>) {
+    fn spawn_meta_apply(self: &Rc<Self>) {
         let core = Rc::clone(self);
-        self.rt.spawn("apply metadata", Share::Serve, async move {
+        self.rt.spawn("apply metadata", SchedulingClass::Serve, async move {
             while !core.stopping.get() {
                 let waiter = Rc::new(Notify::new());
                 let Some(meta) = core.partition(META_GROUP) else { return };
                 meta.wait_on(&waiter);
                 let end = meta.state().map_or(Offset(0), |state| state.high_watermark);
                 if core.cluster.meta_replaced.take() {
-                    core.begin_anew(&meta).await;
+                    core.reload_catalog(&meta).await;
                 } else if core.meta_next.get() < end {
-                    core.follow_until(&meta, end).await;
+                    core.apply_meta_until(&meta, end).await;
                 } else if !core.stopping.get() {
                     waiter.notified().await;
                 }
@@ -261,22 +261,22 @@ impl<R: Rt> Core<R> {
     }
 
     /// Persists the metadata log's commit index for the next startup. Returns false if the node is stopping or the catalog's replica has failed.
-    async fn keep_meta(&self) -> bool {
-        let Some((driver, meta)) = self.drivers.get(&Home(0)).zip(self.partition(META_GROUP)) else { return true };
+    async fn persist_meta_commit(&self) -> bool {
+        let Some((driver, meta)) = self.drivers.get(&LogDirId(0)).zip(self.partition(META_GROUP)) else { return true };
         while meta.log.is_replica(META_GROUP) {
-            match driver.keep_commit(META_GROUP).await {
+            match driver.persist_commit(META_GROUP).await {
                 Ok(()) => return true,
                 Err(LogError::Stopped { .. }) => return false,
                 Err(_) if self.stopping.get() || driver.broken(META_GROUP).is_some() => return false,
                 // The change is already committed: retry until there is capacity or the replica has restarted.
-                Err(_) => self.rt.sleep(KEEP_AGAIN).await,
+                Err(_) => self.rt.sleep(PERSIST_RETRY).await,
             }
         }
         true
     }
 
     /// Reloads the whole catalog after a snapshot has replaced its log. Snapshots carry no deletions, so groups that the new catalog lacks are dropped.
-    async fn begin_anew(self: &Rc<Self>, meta: &Partition<R>) {
+    async fn reload_catalog(self: &Rc<Self>, meta: &Partition<R>) {
         let mut catalog = Catalog::new();
         let read = load::keyed(&self.rt, &meta.log, META_GROUP, |key, value| catalog.apply(key, value).map(drop)).await;
         let end = match read {
@@ -288,10 +288,10 @@ impl<R: Rt> Core<R> {
             let begun = self.at(core, move |core| async move {
                 let done = async {
                     core.install(catalog).await?;
-                    core.drop_strangers().await
+                    core.drop_orphans().await
                 };
                 if let Err(error) = done.await {
-                    core.refuse_to_go_on(&error);
+                    core.halt_on_apply_error(&error);
                 }
             });
             if begun.await.is_err() {
@@ -300,10 +300,10 @@ impl<R: Rt> Core<R> {
             }
         }
         self.meta_next.set(end);
-        self.meta_followed.notify_waiters();
+        self.meta_applied.notify_waiters();
     }
 
-    async fn follow_until(self: &Rc<Self>, meta: &Partition<R>, end: Offset) {
+    async fn apply_meta_until(self: &Rc<Self>, meta: &Partition<R>, end: Offset) {
         let mut records: Vec<Record> = Vec::new();
         let read = load::keyed_from(&self.rt, &meta.log, META_GROUP, (self.meta_next.get(), end), |key, value| {
             let owned = |bytes: &[u8]| bytes::Bytes::copy_from_slice(bytes);
@@ -323,28 +323,28 @@ impl<R: Rt> Core<R> {
             }
         }
         // Applying may drop logs. A restart must not load an older catalog and recreate them.
-        if !self.keep_meta().await {
+        if !self.persist_meta_commit().await {
             return;
         }
         for core in self.core_ids() {
             let (records, topics) = (records.clone(), topics.clone());
-            let followed = self.at(core, move |core| async move {
-                if let Err(error) = core.follow(&records, &topics).await {
-                    core.refuse_to_go_on(&error);
+            let applied = self.at(core, move |core| async move {
+                if let Err(error) = core.apply_metadata(&records, &topics).await {
+                    core.halt_on_apply_error(&error);
                 }
             });
-            if followed.await.is_err() {
+            if applied.await.is_err() {
                 // The node stops.
                 return;
             }
         }
         tracing::debug!(epoch = self.catalog.borrow().epoch(), records = records.len(), until = end.0, "applied metadata");
         self.meta_next.set(end);
-        self.meta_followed.notify_waiters();
+        self.meta_applied.notify_waiters();
     }
 
     /// Halts the node: a core that cannot apply metadata must not serve.
-    fn refuse_to_go_on(&self, error: &FollowError) {
+    fn halt_on_apply_error(&self, error: &ApplyError) {
         self.rt.halt(&format!("core {} failed to apply metadata: {error}", self.id()));
     }
 
@@ -356,14 +356,14 @@ impl<R: Rt> Core<R> {
     async fn init_producer_here(self: &Rc<Self>) -> Result<InitProducerReply, Failure> {
         loop {
             if let Some(number) = self.producer_ids.borrow_mut().next() {
-                let secret = self.config.strangers.number_of(&format!("producer {number}")) >> (64 - PRODUCER_ID_SECRET_BITS);
+                let secret = self.config.fake_credentials.keyed_hash(&format!("producer {number}")) >> (64 - PRODUCER_ID_SECRET_BITS);
                 return Ok(InitProducerReply { producer_id: number << PRODUCER_ID_SECRET_BITS | secret, epoch: 0 });
             }
-            let _turn = self.meta_turn.lock().await;
+            let _guard = self.meta_lock.lock().await;
             if !self.producer_ids.borrow().is_empty() {
                 continue;
             }
-            let term = self.know_all().await?;
+            let term = self.ensure_meta_leader().await?;
             let (ids, plan) = self.catalog.borrow().plan_producers(PRODUCER_IDS);
             self.commit_plan(plan, term).await?;
             *self.producer_ids.borrow_mut() = ids;

@@ -29,29 +29,29 @@
 
 pub mod addresses;
 pub mod budget;
-pub mod census;
+pub mod replica_stats;
 pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod core;
 mod disk;
-pub mod follow;
+pub mod apply_metadata;
 pub mod groups;
 pub mod health;
-mod hold;
-pub mod look;
+mod transfer_queue;
+pub mod offset_lookup;
 pub mod mesh;
 pub mod meta;
-mod near;
+mod promotion;
 pub mod partition;
 pub mod produce;
 pub mod read;
 pub mod remote;
-mod renew;
+mod rebuild;
 pub mod shared;
-mod starts;
-pub mod steer;
-mod told;
+mod start_offsets;
+pub mod reconcile;
+mod watch;
 
 pub use config::NodeConfig;
 pub use core::Core;
@@ -107,7 +107,7 @@ pub fn not_owner(node: Option<NodeId>) -> Failure {
 
 /// Builds the failure returned while a node is catching up on metadata.
 #[must_use]
-pub fn learning() -> Failure {
+pub fn catching_up() -> Failure {
     let message = "this node is catching up on cluster metadata";
     Failure::new(Code::Unavailable, message, "retry, or use another node").retry_after(200)
 }
@@ -126,14 +126,14 @@ pub fn unknown_partition(topic: &str, partition: u32) -> Failure {
 /// How long a request waits for capacity on a full disk. Short, because space is unlikely to appear soon; not zero, to bound the retry rate of internal tasks.
 const FULL_DISK_WAIT: Duration = Duration::from_millis(200);
 /// Interval between disk-full checks while waiting for capacity.
-const ROOM_CHECK: Duration = Duration::from_millis(500);
+const CAPACITY_POLL: Duration = Duration::from_millis(500);
 
 /// Waits up to `wait` for capacity in a log, and only briefly if the disk is full. If there is still none, the following append fails with the reason.
-pub(crate) async fn await_room<R: Rt>(rt: &R, log: &millpond_log::Log<R>, wait: Duration) {
+pub(crate) async fn await_capacity<R: Rt>(rt: &R, log: &millpond_log::Log<R>, wait: Duration) {
     let until = rt.mono() + wait.as_nanos() as u64;
-    while !log.room() && rt.mono() < until {
+    while !log.has_capacity() && rt.mono() < until {
         let is_full = log.stats().disk_full;
-        let waited = timeout(rt, if is_full { FULL_DISK_WAIT } else { ROOM_CHECK }, log.wait_room()).await;
+        let waited = timeout(rt, if is_full { FULL_DISK_WAIT } else { CAPACITY_POLL }, log.wait_for_capacity()).await;
         if is_full && waited.is_err() {
             return;
         }

@@ -1,10 +1,10 @@
 //! A partition on its owning core: appends, reads, offset lookups and waiting readers.
 
-use super::{failure_of, health::BEHIND, not_owner, produce::check_length};
+use super::{failure_of, health::LAG_ENTRIES_MAX, not_owner, produce::check_length};
 use crate::catalog::{Replica, TopicSettings};
 use bytes::BytesMut;
 use millpond_batch::{Header, Marker, stamp_append_time};
-use millpond_log::{Appended, GroupState, Log, LogError, Lsn, ProducerView, ReadLimits, ReadOut, TERM_ALONE, epoch_of};
+use millpond_log::{Appended, GroupState, Log, LogError, Lsn, ProducerView, ReadLimits, ReadOut, UNREPLICATED_TERM, epoch_of};
 use millpond_raft::{Driver, ProposeError, Proposed};
 use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Term, rt::timeout};
 use millpond_wire::messages::{Code, EpochEnd, Failure, ProduceResult};
@@ -16,11 +16,11 @@ use std::{
 use tokio::sync::Notify;
 
 /// Interval between leadership checks while waiting for the high watermark.
-const LASTS_LOOK: Duration = Duration::from_millis(50);
+const DURABLE_POLL: Duration = Duration::from_millis(50);
 /// Maximum time readers wait for records that were acknowledged with `acks=1` and are not committed yet.
 pub const VISIBLE_WAIT: Duration = Duration::from_secs(5);
 /// Minimum length of the waiter list at which dropped waiters are pruned.
-const WAITING_SWEPT: usize = 16;
+const WAITERS_PRUNE_MIN: usize = 16;
 
 /// A local partition, either unreplicated or one replica of a Raft group.
 pub struct Partition<R: Rt> {
@@ -40,7 +40,7 @@ pub struct Partition<R: Rt> {
 
 /// The condition that makes an append durable.
 #[derive(Debug)]
-pub enum Lasts {
+pub enum Durability {
     /// Unreplicated: the journal is synced up to this position.
     Synced(Lsn),
     /// Replicated: a quorum has committed the proposal.
@@ -53,7 +53,7 @@ pub struct Pending {
     /// Offset of the first record.
     pub base_offset: Offset,
     /// Condition to await before acknowledging.
-    pub lasts: Lasts,
+    pub durability: Durability,
     /// Whether the batch duplicates an earlier append.
     pub duplicate: bool,
     /// The server's time where the topic stamps on append, else -1.
@@ -66,17 +66,17 @@ impl Pending {
     /// Whether [`Pending::wait_durable`] would return immediately.
     #[must_use]
     pub fn is_ready<R: Rt>(&self, log: &Log<R>) -> bool {
-        match &self.lasts {
-            Lasts::Synced(lsn) => log.synced_lsn() >= *lsn,
-            Lasts::Committed(proposed) => proposed.is_decided(),
+        match &self.durability {
+            Durability::Synced(lsn) => log.synced_lsn() >= *lsn,
+            Durability::Committed(proposed) => proposed.is_decided(),
         }
     }
 
     /// Waits until the append is synced or, if replicated, committed.
-    pub async fn settle<R: Rt>(&mut self, log: &Log<R>) -> Result<(), Failure> {
-        match &mut self.lasts {
-            Lasts::Synced(lsn) => log.synced(*lsn).await.map_err(|e| failure_of(&e)),
-            Lasts::Committed(proposed) => proposed.decided().await.map_err(|lost| {
+    pub async fn wait_durable<R: Rt>(&mut self, log: &Log<R>) -> Result<(), Failure> {
+        match &mut self.durability {
+            Durability::Synced(lsn) => log.synced(*lsn).await.map_err(|e| failure_of(&e)),
+            Durability::Committed(proposed) => proposed.decided().await.map_err(|lost| {
                 let advice = "retry: an idempotent producer's batch takes effect once";
                 Failure::new(Code::MaybeDone, lost.to_string(), advice).retry_after(50)
             }),
@@ -85,7 +85,7 @@ impl Pending {
 
     /// Returns the outcome of an append that is ready.
     pub fn outcome(mut self) -> Result<ProduceResult, Failure> {
-        if let Lasts::Committed(proposed) = &mut self.lasts {
+        if let Durability::Committed(proposed) = &mut self.durability {
             proposed.outcome().map_err(|lost| {
                 let advice = "retry: an idempotent producer's batch takes effect once";
                 Failure::new(Code::MaybeDone, lost.to_string(), advice).retry_after(50)
@@ -189,7 +189,7 @@ impl<R: Rt> Partition<R> {
     ///
     /// Such an error is final for the producer, so leadership must be [confirmed](Partition::confirm_in) before it is returned.
     #[must_use]
-    pub fn doubts(&self, refusal: &Failure) -> Option<Term> {
+    pub fn term_to_confirm(&self, refusal: &Failure) -> Option<Term> {
         let of_producer = matches!(refusal.code(), Code::OutOfOrderSequence | Code::ProducerFenced | Code::BadBatch);
         self.driver.status(self.group).filter(|_| of_producer).map(|status| status.term)
     }
@@ -203,7 +203,7 @@ impl<R: Rt> Partition<R> {
     fn term(&self) -> Option<Term> {
         match self.driver.status(self.group) {
             Some(status) => Some(status.term),
-            None => (!self.is_replica()).then_some(TERM_ALONE),
+            None => (!self.is_replica()).then_some(UNREPLICATED_TERM),
         }
     }
 
@@ -227,9 +227,9 @@ impl<R: Rt> Partition<R> {
     }
 
     async fn known_end(&self, epoch: i32) -> Result<Option<EpochEnd>, Failure> {
-        let Ok(asked) = u64::try_from(epoch) else { return Ok(None) };
+        let Ok(requested) = u64::try_from(epoch) else { return Ok(None) };
         // Terms beyond the largest epoch all map to that epoch.
-        let term = self.term().filter(|term| epoch_of(*term) == epoch).unwrap_or(Term(asked));
+        let term = self.term().filter(|term| epoch_of(*term) == epoch).unwrap_or(Term(requested));
         let found = self.log.term_end(self.group, term).await.map_err(|e| self.failed(&e))?;
         Ok(found.map(|(term, Offset(end_offset))| EpochEnd { epoch: epoch_of(term), end_offset }))
     }
@@ -275,7 +275,7 @@ impl<R: Rt> Partition<R> {
             Appended::New { base_offset, lsn } => (base_offset, lsn, false),
             Appended::Duplicate { base_offset, lsn } => (base_offset, lsn, true),
         };
-        Ok(Pending { base_offset, lasts: Lasts::Synced(lsn), duplicate, append_time_ms, start_offset: self.start_offset() })
+        Ok(Pending { base_offset, durability: Durability::Synced(lsn), duplicate, append_time_ms, start_offset: self.start_offset() })
     }
 
     /// Returns a producer's state. Fails unless this node is the leader.
@@ -304,18 +304,18 @@ impl<R: Rt> Partition<R> {
     pub async fn end_transaction(&self, producer_id: u64, epoch: i16, marker: Marker) -> Result<(), Failure> {
         let ended = |view: ProducerView| view.ended >= marker.number || view.epoch > epoch;
         if self.producer(producer_id)?.is_some_and(ended) {
-            return self.lasts(self.state()?.end_offset).await;
+            return self.wait_high_watermark(self.state()?.end_offset).await;
         }
         let now_ms = self.driver.rt().wall_ms();
         let batch = marker.batch(producer_id as i64, epoch, now_ms).map_err(|e| bad(e.to_string()))?;
         let header = Header::parse(&batch).map_err(|e| bad(e.to_string()))?;
-        self.append(batch, header, now_ms)?.settle(&self.log).await
+        self.append(batch, header, now_ms)?.wait_durable(&self.log).await
     }
 
     /// Aborts a hanging transaction with a marker numbered `number` and waits until it is durable.
     ///
     /// Returns false if the producer's state differs from `seen`: a different transaction may be open now.
-    pub async fn give_up_hanging(&self, producer_id: u64, seen: ProducerView, number: i32) -> Result<bool, Failure> {
+    pub async fn abort_hanging(&self, producer_id: u64, seen: ProducerView, number: i32) -> Result<bool, Failure> {
         if self.producer(producer_id)? != Some(seen) {
             return Ok(false);
         }
@@ -324,7 +324,7 @@ impl<R: Rt> Partition<R> {
     }
 
     /// Waits until the high watermark reaches `end`.
-    async fn lasts(&self, end: Offset) -> Result<(), Failure> {
+    async fn wait_high_watermark(&self, end: Offset) -> Result<(), Failure> {
         loop {
             let waiter = Rc::new(Notify::new());
             self.wait_on(&waiter);
@@ -332,7 +332,7 @@ impl<R: Rt> Partition<R> {
                 return Ok(());
             }
             self.serves()?;
-            futures_lite::future::or(waiter.notified(), self.driver.rt().sleep(LASTS_LOOK)).await;
+            futures_lite::future::or(waiter.notified(), self.driver.rt().sleep(DURABLE_POLL)).await;
         }
     }
 
@@ -344,7 +344,7 @@ impl<R: Rt> Partition<R> {
             ProposeError::Busy => Failure::new(Code::Overloaded, error.to_string(), "retry").retry_after(20),
         })?;
         let (base_offset, duplicate) = (proposed.offset, proposed.duplicate);
-        Ok(Pending { base_offset, lasts: Lasts::Committed(proposed), duplicate, append_time_ms, start_offset: self.start_offset() })
+        Ok(Pending { base_offset, durability: Durability::Committed(proposed), duplicate, append_time_ms, start_offset: self.start_offset() })
     }
 
     fn start_offset(&self) -> Offset {
@@ -353,7 +353,7 @@ impl<R: Rt> Partition<R> {
 
     /// Picks one of `replicas` to serve reads at `from`, if this replica leads. Returns `None` for an offset outside the log, which only the leader can report as out of range.
     #[must_use]
-    pub fn readable_at(&self, replicas: &[Replica], from: Offset) -> Option<NodeId> {
+    pub fn preferred_read_replica(&self, replicas: &[Replica], from: Offset) -> Option<NodeId> {
         let status = self.driver.status(self.group).filter(|status| status.serves)?;
         let state = self.state().ok()?;
         if from < state.start_offset || from > state.high_watermark {
@@ -361,9 +361,9 @@ impl<R: Rt> Partition<R> {
         }
         let matched = |id| self.driver.matched_by(self.group, id).map(|index| index.0);
         let last = matched(status.me)?;
-        let is_near = |replica: &&Replica| matched(replica.id).is_some_and(|index| last.saturating_sub(index) <= BEHIND);
-        let is_heard = |replica: &&Replica| self.driver.hears(NodeId(replica.node));
-        replicas.iter().filter(is_heard).find(is_near).map(|replica| NodeId(replica.node))
+        let is_in_sync = |replica: &&Replica| matched(replica.id).is_some_and(|index| last.saturating_sub(index) <= LAG_ENTRIES_MAX);
+        let is_reachable = |replica: &&Replica| self.driver.is_peer_alive(NodeId(replica.node));
+        replicas.iter().filter(is_reachable).find(is_in_sync).map(|replica| NodeId(replica.node))
     }
 
     /// Returns the partition's offsets and size.
@@ -381,14 +381,14 @@ impl<R: Rt> Partition<R> {
 
     /// Whether a leadership transfer is in progress, during which no batches are accepted.
     #[must_use]
-    pub fn hands_over(&self) -> bool {
-        self.driver.hands_over(self.group)
+    pub fn is_transferring(&self) -> bool {
+        self.driver.is_transferring(self.group)
     }
 
     /// Whether reads are served here: on the leader, also during a transfer, or on any replica if `any_replica` is set.
     #[must_use]
-    pub fn answers(&self, any_replica: bool) -> bool {
-        any_replica || self.serves().is_ok() || self.hands_over()
+    pub fn serves_reads(&self, any_replica: bool) -> bool {
+        any_replica || self.serves().is_ok() || self.is_transferring()
     }
 
     /// Notes that everything appended so far is acknowledged, though it may not be committed yet: readers that find nothing wait for it.
@@ -411,12 +411,12 @@ impl<R: Rt> Partition<R> {
         let rt = self.driver.rt();
         let left = Duration::from_nanos(until.saturating_sub(rt.mono()));
         // On timeout or failure the reader gets whatever is visible.
-        let _ = timeout(rt, left, self.lasts(end)).await;
+        let _ = timeout(rt, left, self.wait_high_watermark(end)).await;
     }
 
     /// Whether an empty read at `from` will find acknowledged records once they are committed.
     #[must_use]
-    pub fn is_due(&self, from: Offset, committed: bool) -> bool {
+    pub fn awaits_acked(&self, from: Offset, committed: bool) -> bool {
         let Some(end) = self.acknowledged_ahead() else { return false };
         // Records after an open transaction stay invisible even when committed.
         self.state().is_ok_and(|state| end_for(&state, committed) == state.high_watermark && (state.high_watermark..end).contains(&from))
@@ -424,10 +424,10 @@ impl<R: Rt> Partition<R> {
 
     /// Whether a read from this position returns something at once: records or an error. If not, the reader waits for the partition to grow.
     #[must_use]
-    pub fn has_answer(&self, from: Offset, any_replica: bool, committed: bool, leader_epoch: Option<i32>) -> bool {
+    pub fn is_read_ready(&self, from: Offset, any_replica: bool, committed: bool, leader_epoch: Option<i32>) -> bool {
         let Ok(state) = self.state() else { return true };
         let is_beyond_end = from > state.end_offset && self.serves().is_ok();
-        from < end_for(&state, committed) || is_beyond_end || !self.answers(any_replica) || self.check_epoch(leader_epoch).is_err()
+        from < end_for(&state, committed) || is_beyond_end || !self.serves_reads(any_replica) || self.check_epoch(leader_epoch).is_err()
     }
 
     /// Reads about `bytes_max` bytes of committed batches starting at `from`, and at least one batch if there is any. With `committed`, stops at the last stable offset.
@@ -437,7 +437,7 @@ impl<R: Rt> Partition<R> {
         let leads = self.serves();
         let mut state = self.state()?;
         match leads {
-            Err(failure) if !any_replica && !self.hands_over() => return Err(failure),
+            Err(failure) if !any_replica && !self.is_transferring() => return Err(failure),
             Err(_) if from > state.high_watermark => return Ok(ReadOut { batches: Vec::new(), next: from }),
             Ok(_) if from > state.high_watermark => {
                 // The reader may know the position from a newer leader.
@@ -510,7 +510,7 @@ impl<R: Rt> Partition<R> {
     /// Registers `waiter` to be notified once, when the partition next grows or is removed.
     pub fn wait_on(&self, waiter: &Rc<Notify>) {
         let mut waiting = self.waiting.borrow_mut();
-        if waiting.len() >= WAITING_SWEPT && waiting.len().is_power_of_two() {
+        if waiting.len() >= WAITERS_PRUNE_MIN && waiting.len().is_power_of_two() {
             waiting.retain(|w| w.strong_count() > 0);
         }
         waiting.push(Rc::downgrade(waiter));

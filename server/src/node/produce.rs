@@ -5,10 +5,10 @@
 //! Errors based on producer state are final, and a deposed leader may have stale state. With `acks=all` they are returned only after a quorum confirms leadership. Later batches fail likewise or are appended by a leader that has seen all earlier ones, so order is preserved either way.
 
 use super::{
-    budget::Held,
+    budget::MemoryPermit,
     core::Core,
-    failure_of, learning,
-    mesh::{Call, Lost},
+    failure_of, catching_up,
+    mesh::{Call, CoreStopped},
     not_owner,
     partition::{Partition, Pending},
     unknown_partition,
@@ -16,7 +16,7 @@ use super::{
 use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_log::{Log, LogError};
-use millpond_runtime::{GroupId, NodeId, Rt, Share, Term};
+use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, Term};
 use millpond_wire::messages::{Argument, Code, Failure, ProduceResult};
 use std::{
     cell::{Cell, RefCell},
@@ -25,14 +25,14 @@ use std::{
     time::Duration,
 };
 use tokio::sync::oneshot;
-pub use validate::Accepts;
+pub use validate::ProduceRules;
 pub(super) use validate::Validator;
 pub(super) use validate::check_length;
 
 /// How long producers wait for capacity in a log that makes no progress.
-pub const ROOM_WAIT: Duration = Duration::from_secs(10);
+pub const CAPACITY_WAIT: Duration = Duration::from_secs(10);
 /// Memory overhead of a forwarded batch, in bytes.
-const HOP_BYTES: usize = 512;
+const FORWARD_OVERHEAD_BYTES: usize = 512;
 
 /// Result of an append on the owning core.
 type Appended = Result<Pending, Failure>;
@@ -42,9 +42,9 @@ pub enum Outcome<R: Rt> {
     /// The result is final.
     Done(Result<ProduceResult, Failure>),
     /// Appended on this core and waiting to become durable.
-    Here(Log<R>, Pending),
+    Local(Log<R>, Pending),
     /// Forwarded to the owning core, which responds when the result can be returned.
-    There(oneshot::Receiver<Appended>),
+    Forwarded(oneshot::Receiver<Appended>),
 }
 
 impl<R: Rt> Outcome<R> {
@@ -53,19 +53,19 @@ impl<R: Rt> Outcome<R> {
     pub fn is_ready(&self) -> bool {
         match self {
             Self::Done(_) => true,
-            Self::Here(log, pending) => pending.is_ready(log),
-            Self::There(_) => false,
+            Self::Local(log, pending) => pending.is_ready(log),
+            Self::Forwarded(_) => false,
         }
     }
 
     /// Waits for the result and becomes [`Outcome::Done`]. Cancel safe.
-    pub async fn settle(&mut self) {
-        let settled = match self {
+    pub async fn wait(&mut self) {
+        let result = match self {
             Self::Done(_) => return,
-            Self::Here(log, pending) => pending.settle(log).await.map(|()| pending.result()),
-            Self::There(answer) => answer.await.unwrap_or_else(|_| Err(Lost.into())).map(|pending| pending.result()),
+            Self::Local(log, pending) => pending.wait_durable(log).await.map(|()| pending.result()),
+            Self::Forwarded(reply) => reply.await.unwrap_or_else(|_| Err(CoreStopped.into())).map(|pending| pending.result()),
         };
-        *self = Self::Done(settled);
+        *self = Self::Done(result);
     }
 
     /// Converts a ready outcome into the produce result.
@@ -73,8 +73,8 @@ impl<R: Rt> Outcome<R> {
     pub fn into_result(self) -> ProduceResult {
         let result = match self {
             Self::Done(result) => result,
-            Self::Here(_, pending) => pending.outcome(),
-            Self::There(_) => Err(Lost.into()),
+            Self::Local(_, pending) => pending.outcome(),
+            Self::Forwarded(_) => Err(CoreStopped.into()),
         };
         result.unwrap_or_else(|failure| ProduceResult { append_time_ms: -1, failure: Some(failure), ..ProduceResult::default() })
     }
@@ -89,21 +89,21 @@ pub(super) struct Checked {
 }
 
 /// A batch forwarded over the mesh.
-pub struct Hop {
+pub struct ForwardedAppend {
     pub(super) group: GroupId,
     batch: BytesMut,
     checked: Checked,
     /// Whether the response waits for the sync.
     synced: bool,
-    answer: oneshot::Sender<Appended>,
+    reply: oneshot::Sender<Appended>,
     /// The sending core's memory, released once the batch is in the tail.
-    _charge: Held,
+    _charge: MemoryPermit,
 }
 
 /// Forwarded batches that wait for log capacity, in arrival order.
 #[derive(Default)]
-pub(super) struct Landing {
-    queue: RefCell<VecDeque<Hop>>,
+pub(super) struct ForwardedQueue {
+    queue: RefCell<VecDeque<ForwardedAppend>>,
     draining: Cell<bool>,
 }
 
@@ -119,19 +119,19 @@ impl<R: Rt> Core<R> {
         synced: bool,
         ended: Option<i32>,
     ) -> Outcome<R> {
-        if self.cluster.learning.get() && !self.leads(topic, partition) {
-            return Outcome::Done(Err(learning()));
+        if self.cluster.catching_up.get() && !self.leads(topic, partition) {
+            return Outcome::Done(Err(catching_up()));
         }
         let Some(route) = self.route(topic) else { return Outcome::Done(Err(unknown_partition(topic, partition))) };
-        let Some(place) = route.places.get(partition as usize) else {
+        let Some(place) = route.partitions.get(partition as usize) else {
             return Outcome::Done(Err(unknown_partition(topic, partition)));
         };
         if route.internal {
             let failure = Failure::new(Code::InvalidArgument, format!("{topic} is an internal topic"), "write to another topic");
             return Outcome::Done(Err(failure.about(Argument::Topic)));
         }
-        if !place.lives {
-            return Outcome::Done(Err(self.told_where(not_owner(self.leads_elsewhere(place.group)), place.group)));
+        if !place.is_local {
+            return Outcome::Done(Err(self.with_leader_address(not_owner(self.remote_leader(place.group)), place.group)));
         }
         if synced && place.lacks_replicas {
             let failure = Failure::new(
@@ -145,34 +145,34 @@ impl<R: Rt> Core<R> {
             Ok(header) => Checked { header, ended },
             Err(failure) => return Outcome::Done(Err(failure)),
         };
-        let Some(here) = &place.here else { return self.hop(place.group, place.core, batch, checked, synced).await };
+        let Some(here) = &place.here else { return self.forward_append(place.group, place.core, batch, checked, synced).await };
         if !here.log.admits() {
-            Box::pin(here.log.wait_turn(ROOM_WAIT)).await;
+            Box::pin(here.log.wait_turn(CAPACITY_WAIT)).await;
         }
-        if self.holds(here) {
-            return self.hold_here(here, batch, checked, synced).await;
+        if self.must_queue(here) {
+            return self.queue_local_append(here, batch, checked, synced).await;
         }
         match self.append(here, batch, checked, synced) {
-            Err(failure) => match here.doubts(&failure).filter(|_| synced) {
+            Err(failure) => match here.term_to_confirm(&failure).filter(|_| synced) {
                 None => Outcome::Done(Err(failure)),
                 Some(term) => {
-                    let (answer, answered) = oneshot::channel();
-                    self.refuse(Rc::clone(here), failure, term, answer);
-                    Outcome::There(answered)
+                    let (reply, reply_rx) = oneshot::channel();
+                    self.confirm_and_reject(Rc::clone(here), failure, term, reply);
+                    Outcome::Forwarded(reply_rx)
                 }
             },
             Ok(pending) if !synced => Outcome::Done(Ok(pending.result())),
-            Ok(pending) => Outcome::Here(here.log.clone(), pending),
+            Ok(pending) => Outcome::Local(here.log.clone(), pending),
         }
     }
 
     /// Whether this node leads a partition. A leader with a quorum has current state for it, even while catching up on metadata.
     fn leads(&self, topic: &str, partition: u32) -> bool {
         let Some(route) = self.route(topic) else { return false };
-        let Some(place) = route.places.get(partition as usize) else { return false };
+        let Some(place) = route.partitions.get(partition as usize) else { return false };
         match &place.here {
             Some(here) => here.is_replica() && here.serves().is_ok(),
-            None => place.lives && self.leader_of(place.group) == Some(NodeId(self.identity.node_id)),
+            None => place.is_local && self.leader_of(place.group) == Some(NodeId(self.identity.node_id)),
         }
     }
 
@@ -183,9 +183,9 @@ impl<R: Rt> Core<R> {
         Checked { header, ended }: Checked,
         synced: bool,
     ) -> Result<Pending, Failure> {
-        let may = if header.is_transactional() { partition.check_transaction(&header, ended) } else { Ok(()) };
-        let appended = may.and_then(|()| partition.append(batch, header, self.record_ms()));
-        let pending = appended.map_err(|failure| self.told_where(failure, partition.group))?;
+        let allowed = if header.is_transactional() { partition.check_transaction(&header, ended) } else { Ok(()) };
+        let appended = allowed.and_then(|()| partition.append(batch, header, self.record_ms()));
+        let pending = appended.map_err(|failure| self.with_leader_address(failure, partition.group))?;
         if !pending.duplicate {
             let mut counters = self.counters.borrow_mut();
             counters.batches_in += 1;
@@ -198,91 +198,91 @@ impl<R: Rt> Core<R> {
     }
 
     /// Rejects a batch after confirming that this node still leads in `term`.
-    fn refuse(self: &Rc<Self>, partition: Rc<Partition<R>>, failure: Failure, term: Term, answer: oneshot::Sender<Appended>) {
+    fn confirm_and_reject(self: &Rc<Self>, partition: Rc<Partition<R>>, failure: Failure, term: Term, reply: oneshot::Sender<Appended>) {
         let core = Rc::clone(self);
-        self.rt.spawn("confirm a refusal", Share::Serve, async move {
-            let certain = partition.confirm_in(term).await.err().unwrap_or(failure);
+        self.rt.spawn("confirm a refusal", SchedulingClass::Serve, async move {
+            let confirmed = partition.confirm_in(term).await.err().unwrap_or(failure);
             // The caller may have dropped the receiver.
-            let _ = answer.send(Err(core.told_where(certain, partition.group)));
+            let _ = reply.send(Err(core.with_leader_address(confirmed, partition.group)));
         });
     }
 
-    async fn hop(&self, group: GroupId, core: millpond_runtime::CoreId, batch: BytesMut, checked: Checked, synced: bool) -> Outcome<R> {
-        let (hop, answered) = self.prepare_hop(group, batch, checked, synced).await;
-        match self.mesh[usize::from(core.0)].send(Call::Append(hop)).await {
-            Ok(()) => Outcome::There(answered),
-            Err(_) => Outcome::Done(Err(Lost.into())),
+    async fn forward_append(&self, group: GroupId, core: millpond_runtime::CoreId, batch: BytesMut, checked: Checked, synced: bool) -> Outcome<R> {
+        let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
+        match self.mesh[usize::from(core.0)].send(Call::Append(forwarded)).await {
+            Ok(()) => Outcome::Forwarded(reply_rx),
+            Err(_) => Outcome::Done(Err(CoreStopped.into())),
         }
     }
 
     /// Acquires forwarding memory and wraps a batch in a message. Also returns the receiver for the result.
-    pub(super) async fn prepare_hop(
+    pub(super) async fn prepare_forward(
         &self,
         group: GroupId,
         batch: BytesMut,
         checked: Checked,
         synced: bool,
-    ) -> (Hop, oneshot::Receiver<Appended>) {
-        let (answer, answered) = oneshot::channel();
-        let charge = self.hopping.take(batch.len() + HOP_BYTES).await;
-        (Hop { group, batch, checked, synced, answer, _charge: charge }, answered)
+    ) -> (ForwardedAppend, oneshot::Receiver<Appended>) {
+        let (reply, reply_rx) = oneshot::channel();
+        let charge = self.forwarding.take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
+        (ForwardedAppend { group, batch, checked, synced, reply, _charge: charge }, reply_rx)
     }
 
     /// Accepts a forwarded batch. It is appended immediately if the log has capacity, and always in arrival order.
-    pub(super) fn landed(self: &Rc<Self>, hop: Hop) {
-        let room = self.partition(hop.group).is_none_or(|p| p.log.admits());
-        if !self.landing.draining.get() && room {
-            return self.append_hop(hop);
+    pub(super) fn accept_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
+        let has_capacity = self.partition(forwarded.group).is_none_or(|p| p.log.admits());
+        if !self.forwarded.draining.get() && has_capacity {
+            return self.append_forwarded(forwarded);
         }
-        self.landing.queue.borrow_mut().push_back(hop);
-        if !self.landing.draining.replace(true) {
+        self.forwarded.queue.borrow_mut().push_back(forwarded);
+        if !self.forwarded.draining.replace(true) {
             let core = Rc::clone(self);
-            self.rt.spawn("forwarded appends", Share::Serve, async move { core.drain_landing().await });
+            self.rt.spawn("forwarded appends", SchedulingClass::Serve, async move { core.drain_forwarded().await });
         }
     }
 
-    async fn drain_landing(self: &Rc<Self>) {
+    async fn drain_forwarded(self: &Rc<Self>) {
         loop {
-            let next = self.landing.queue.borrow_mut().pop_front();
-            let Some(hop) = next else { break };
-            if let Some(partition) = self.partition(hop.group) {
-                partition.log.wait_turn(ROOM_WAIT).await;
+            let next = self.forwarded.queue.borrow_mut().pop_front();
+            let Some(forwarded) = next else { break };
+            if let Some(partition) = self.partition(forwarded.group) {
+                partition.log.wait_turn(CAPACITY_WAIT).await;
             }
-            self.append_hop(hop);
+            self.append_forwarded(forwarded);
         }
-        self.landing.draining.set(false);
+        self.forwarded.draining.set(false);
     }
 
-    fn append_hop(self: &Rc<Self>, hop: Hop) {
-        match self.partition(hop.group) {
-            Some(partition) if self.holds(&partition) => self.hold(partition, hop),
-            partition => self.append_now(partition, hop),
+    fn append_forwarded(self: &Rc<Self>, forwarded: ForwardedAppend) {
+        match self.partition(forwarded.group) {
+            Some(partition) if self.must_queue(&partition) => self.queue_append(partition, forwarded),
+            partition => self.append_now(partition, forwarded),
         }
     }
 
     /// Appends a forwarded or queued batch and sends the result to its caller.
-    pub(super) fn append_now(self: &Rc<Self>, partition: Option<Rc<Partition<R>>>, hop: Hop) {
+    pub(super) fn append_now(self: &Rc<Self>, partition: Option<Rc<Partition<R>>>, forwarded: ForwardedAppend) {
         let Some(partition) = partition else {
-            let _ = hop.answer.send(Err(failure_of(&LogError::UnknownGroup { group: hop.group })));
+            let _ = forwarded.reply.send(Err(failure_of(&LogError::UnknownGroup { group: forwarded.group })));
             return;
         };
-        match self.append(&partition, hop.batch, hop.checked, hop.synced) {
-            Ok(mut pending) if hop.synced => {
+        match self.append(&partition, forwarded.batch, forwarded.checked, forwarded.synced) {
+            Ok(mut pending) if forwarded.synced => {
                 let log = partition.log.clone();
-                self.rt.spawn("ack over mesh", Share::Serve, async move {
-                    let synced = pending.settle(&log).await.map(|()| pending);
+                self.rt.spawn("ack over mesh", SchedulingClass::Serve, async move {
+                    let synced = pending.wait_durable(&log).await.map(|()| pending);
                     // The caller may have dropped the receiver.
-                    let _ = hop.answer.send(synced);
+                    let _ = forwarded.reply.send(synced);
                 });
             }
             Err(failure)
-                if hop.synced
-                    && let Some(term) = partition.doubts(&failure) =>
+                if forwarded.synced
+                    && let Some(term) = partition.term_to_confirm(&failure) =>
             {
-                self.refuse(partition, failure, term, hop.answer)
+                self.confirm_and_reject(partition, failure, term, forwarded.reply)
             }
             appended => {
-                let _ = hop.answer.send(appended);
+                let _ = forwarded.reply.send(appended);
             }
         }
     }

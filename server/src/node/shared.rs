@@ -1,7 +1,7 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use super::{addresses::Addresses, told::Told};
-use crate::{catalog::Age, metrics::CoreSnapshot};
+use super::{addresses::Addresses, watch::Watch};
+use crate::{catalog::DiskGeneration, metrics::CoreSnapshot};
 use std::{
     fmt,
     sync::{
@@ -12,7 +12,7 @@ use std::{
 
 /// A connection attempt by a node of another cluster that expects one of its members at this address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sought {
+pub struct ForeignContact {
     /// That cluster.
     pub cluster: u64,
     /// The connecting node.
@@ -31,7 +31,7 @@ pub struct Identity {
     /// The node.
     pub node_id: u64,
     /// Number of log directories, named `core-00` to `core-NN`.
-    pub homes: u16,
+    pub log_dirs: u16,
 }
 
 impl Identity {
@@ -46,7 +46,7 @@ impl Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The node's identity is not known yet.
-    Begun,
+    Starting,
     /// The identity is established and journals are being recovered.
     Recovering(Identity),
     /// Clients are being served.
@@ -67,13 +67,13 @@ impl Stage {
     fn identity(&self) -> Option<Identity> {
         match self {
             Self::Recovering(identity) | Self::Serving { identity, .. } => Some(*identity),
-            Self::Begun | Self::Stopping => None,
+            Self::Starting | Self::Stopping => None,
         }
     }
 
     fn rank(&self) -> u8 {
         match self {
-            Self::Begun => 0,
+            Self::Starting => 0,
             Self::Recovering(_) => 1,
             Self::Serving { .. } => 2,
             Self::Stopping => 3,
@@ -102,7 +102,7 @@ impl StartFailed {
 
 /// The listener ports of one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Door {
+pub struct CorePorts {
     /// The port that it shares with all cores.
     pub all: u16,
     /// The core's dedicated port.
@@ -112,20 +112,20 @@ pub struct Door {
 /// State shared by all threads of a node. Locks are held briefly, about once a second, and never on the request path.
 #[derive(Debug)]
 pub struct Shared {
-    stage: Told<Stage>,
+    stage: Watch<Stage>,
     /// Set by the first stage that carries it, and kept during shutdown.
     identity: OnceLock<Identity>,
-    drained: Told<usize>,
-    doors: Told<Vec<Option<Door>>>,
+    drained: Watch<usize>,
+    listeners: Watch<Vec<Option<CorePorts>>>,
     snapshots: Mutex<Vec<CoreSnapshot>>,
-    learning: AtomicBool,
+    catching_up: AtomicBool,
     /// Disk generation counter.
-    age: AtomicU64,
+    disk_generation: AtomicU64,
     /// Random id of this process start.
     start: AtomicU64,
     /// Addresses of the other nodes by their names.
     pub addresses: Addresses,
-    sought: Mutex<Option<Sought>>,
+    foreign_contact: Mutex<Option<ForeignContact>>,
 }
 
 impl Default for Shared {
@@ -139,34 +139,34 @@ impl Shared {
     #[must_use]
     pub fn new() -> Self {
         Self {
-            stage: Told::new(Stage::Begun),
+            stage: Watch::new(Stage::Starting),
             identity: OnceLock::new(),
-            drained: Told::default(),
-            doors: Told::default(),
+            drained: Watch::default(),
+            listeners: Watch::default(),
             snapshots: Mutex::default(),
-            learning: AtomicBool::new(false),
-            age: AtomicU64::new(0),
+            catching_up: AtomicBool::new(false),
+            disk_generation: AtomicU64::new(0),
             start: AtomicU64::new(0),
             addresses: Addresses::default(),
-            sought: Mutex::default(),
+            foreign_contact: Mutex::default(),
         }
     }
 
     /// Records that a node of another cluster expected one of its members at this address.
-    pub fn note_sought(&self, sought: Sought) {
-        *self.sought.lock().expect("no code panics while it holds this lock") = Some(sought);
+    pub fn record_foreign_contact(&self, contact: ForeignContact) {
+        *self.foreign_contact.lock().expect("no code panics while it holds this lock") = Some(contact);
     }
 
     /// Returns the latest connection attempt by a node of another cluster.
     #[must_use]
-    pub fn sought(&self) -> Option<Sought> {
-        self.sought.lock().expect("no code panics while it holds this lock").clone()
+    pub fn foreign_contact(&self) -> Option<ForeignContact> {
+        self.foreign_contact.lock().expect("no code panics while it holds this lock").clone()
     }
 
     /// Returns the current lifecycle stage.
     #[must_use]
     pub fn stage(&self) -> Stage {
-        self.stage.look(Stage::clone)
+        self.stage.read(Stage::clone)
     }
 
     /// Returns the node's identity once it is known.
@@ -198,7 +198,7 @@ impl Shared {
     /// Whether the node is shutting down.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.stage.look(|stage| matches!(stage, Stage::Stopping))
+        self.stage.read(|stage| matches!(stage, Stage::Stopping))
     }
 
     /// Waits until the stage is one that `enough` accepts, and returns it.
@@ -216,42 +216,42 @@ impl Shared {
     }
 
     /// Publishes the ports that `core`, one of `cores`, has bound.
-    pub fn door_open(&self, cores: usize, core: u16, all: u16, own: u16) {
-        self.doors.change(|doors| {
-            doors.resize(cores.max(doors.len()), None);
-            if let Some(door) = doors.get_mut(usize::from(core)) {
-                *door = Some(Door { all, own });
+    pub fn publish_ports(&self, cores: usize, core: u16, all: u16, own: u16) {
+        self.listeners.change(|listeners| {
+            listeners.resize(cores.max(listeners.len()), None);
+            if let Some(slot) = listeners.get_mut(usize::from(core)) {
+                *slot = Some(CorePorts { all, own });
             }
             true
         });
     }
 
     /// Waits until at least one core has published its ports and `enough` returns a value. Returns `None` if shutdown starts first.
-    pub async fn doors_of<T>(&self, mut enough: impl FnMut(&[Option<Door>]) -> Option<T>) -> Option<T> {
-        self.unless_stopping(self.doors.wait_for(|doors| if doors.is_empty() { None } else { enough(doors) })).await
+    pub async fn wait_for_ports<T>(&self, mut enough: impl FnMut(&[Option<CorePorts>]) -> Option<T>) -> Option<T> {
+        self.unless_stopping(self.listeners.wait_for(|listeners| if listeners.is_empty() { None } else { enough(listeners) })).await
     }
 
     /// Sets whether this node is catching up on metadata.
-    pub fn set_learning(&self, learning: bool) {
-        self.learning.store(learning, Ordering::Relaxed);
+    pub fn set_catching_up(&self, catching_up: bool) {
+        self.catching_up.store(catching_up, Ordering::Relaxed);
     }
 
     /// Whether this node is catching up on metadata, during which clients get a retriable error.
     #[must_use]
-    pub fn is_learning(&self) -> bool {
-        self.learning.load(Ordering::Relaxed)
+    pub fn is_catching_up(&self) -> bool {
+        self.catching_up.load(Ordering::Relaxed)
     }
 
     /// Sets the disk generation.
-    pub fn set_age(&self, age: Age) {
-        self.start.store(age.start, Ordering::Relaxed);
-        self.age.store(age.count, Ordering::Relaxed);
+    pub fn set_disk_generation(&self, generation: DiskGeneration) {
+        self.start.store(generation.start, Ordering::Relaxed);
+        self.disk_generation.store(generation.count, Ordering::Relaxed);
     }
 
     /// Returns the disk generation.
     #[must_use]
-    pub fn age(&self) -> Age {
-        Age { count: self.age.load(Ordering::Relaxed), start: self.start.load(Ordering::Relaxed) }
+    pub fn disk_generation(&self) -> DiskGeneration {
+        DiskGeneration { count: self.disk_generation.load(Ordering::Relaxed), start: self.start.load(Ordering::Relaxed) }
     }
 
     /// Records that one more core has no requests in flight.

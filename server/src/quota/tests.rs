@@ -4,7 +4,7 @@ const MS: u64 = 1_000_000;
 
 fn limited(produce: u64, fetch: u64) -> Quotas {
     let mut quotas = Quotas::new();
-    quotas.set(&Whose::client(""), Quota { produce_bytes_per_s: produce, fetch_bytes_per_s: fetch });
+    quotas.set(&QuotaEntity::client(""), Quota { produce_bytes_per_s: produce, fetch_bytes_per_s: fetch });
     quotas
 }
 
@@ -41,39 +41,39 @@ fn client_that_obeys_throttling_gets_the_rate() {
 #[test]
 fn client_quota_overrides_the_default_and_can_be_removed() {
     let mut quotas = limited(10, 10);
-    quotas.set(&Whose::client("a"), Quota { produce_bytes_per_s: 1_000_000, fetch_bytes_per_s: 0 });
+    quotas.set(&QuotaEntity::client("a"), Quota { produce_bytes_per_s: 1_000_000, fetch_bytes_per_s: 0 });
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0);
     assert!(quotas.charge(0, ("", "a"), Direction::Fetch, 1000) > 0, "an unset direction falls back to the default");
-    quotas.set(&Whose::client("a"), Quota::default());
+    quotas.set(&QuotaEntity::client("a"), Quota::default());
     assert!(quotas.charge(0, ("", "a"), Direction::Produce, 1000) > 0);
-    quotas.set_all([(&Whose::client("b"), Quota { produce_bytes_per_s: 10, fetch_bytes_per_s: 0 })].into_iter());
+    quotas.set_all([(&QuotaEntity::client("b"), Quota { produce_bytes_per_s: 10, fetch_bytes_per_s: 0 })].into_iter());
     assert_eq!(quotas.charge(0, ("", "a"), Direction::Produce, 1000), 0, "there is no default any more");
 }
 
 /// Removes the quotas in Kafka's order of precedence and checks that the next one applies.
 #[test]
 fn most_specific_quota_applies() {
-    let whose = |user: Option<&str>, client: Option<&str>| Whose { user: user.map(Into::into), client: client.map(Into::into) };
+    let entity = |user: Option<&str>, client: Option<&str>| QuotaEntity { user: user.map(Into::into), client: client.map(Into::into) };
     let order = [
-        whose(Some("ann"), Some("app")),
-        whose(Some("ann"), Some("")),
-        whose(Some("ann"), None),
-        whose(Some(""), Some("app")),
-        whose(Some(""), Some("")),
-        whose(Some(""), None),
-        whose(None, Some("app")),
-        whose(None, Some("")),
+        entity(Some("ann"), Some("app")),
+        entity(Some("ann"), Some("")),
+        entity(Some("ann"), None),
+        entity(Some(""), Some("app")),
+        entity(Some(""), Some("")),
+        entity(Some(""), None),
+        entity(None, Some("app")),
+        entity(None, Some("")),
     ];
     let mut quotas = Quotas::new();
-    for (n, whose) in order.iter().enumerate() {
-        quotas.set(whose, Quota { produce_bytes_per_s: 1000 * (n as u64 + 1), fetch_bytes_per_s: 0 });
+    for (n, entity) in order.iter().enumerate() {
+        quotas.set(entity, Quota { produce_bytes_per_s: 1000 * (n as u64 + 1), fetch_bytes_per_s: 0 });
         // Quotas of other users never apply.
-        quotas.set(&Whose { user: Some("bob".into()), ..whose.clone() }, Quota { produce_bytes_per_s: 1, fetch_bytes_per_s: 1 });
+        quotas.set(&QuotaEntity { user: Some("bob".into()), ..entity.clone() }, Quota { produce_bytes_per_s: 1, fetch_bytes_per_s: 1 });
     }
-    for (n, whose) in order.iter().enumerate() {
+    for (n, entity) in order.iter().enumerate() {
         let (rate, by_user, by_client) = quotas.rate("ann", "app", Direction::Produce).expect("one is left");
-        assert_eq!((rate, by_user, by_client), (1000 * (n as u64 + 1), whose.user.is_some(), whose.client.is_some()), "{whose:?}");
-        quotas.set(whose, Quota::default());
+        assert_eq!((rate, by_user, by_client), (1000 * (n as u64 + 1), entity.user.is_some(), entity.client.is_some()), "{entity:?}");
+        quotas.set(entity, Quota::default());
     }
     assert_eq!(quotas.rate("ann", "app", Direction::Produce), None);
 }
@@ -81,11 +81,11 @@ fn most_specific_quota_applies() {
 #[test]
 fn clients_of_a_user_share_one_bucket() {
     let mut quotas = Quotas::new();
-    quotas.set(&Whose { user: Some(String::new()), client: None }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
+    quotas.set(&QuotaEntity { user: Some(String::new()), client: None }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
     assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0);
     assert_eq!(quotas.charge(0, ("ann", "b"), Direction::Produce, 500), 500);
     assert_eq!(quotas.charge(0, ("bob", "a"), Direction::Produce, 1000), 0, "another user has another bucket");
-    quotas.set(&Whose { user: Some("ann".into()), client: Some("a".into()) }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
+    quotas.set(&QuotaEntity { user: Some("ann".into()), client: Some("a".into()) }, Quota { produce_bytes_per_s: 1000, fetch_bytes_per_s: 0 });
     assert_eq!(quotas.charge(0, ("ann", "a"), Direction::Produce, 1000), 0, "a client with its own quota has its own bucket");
     assert_eq!(quotas.clients(), 3);
 }

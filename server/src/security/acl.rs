@@ -15,7 +15,7 @@ pub const CLUSTER: &str = "kafka-cluster";
 /// Wildcard that matches every name, host or user.
 pub const ANY: &str = "*";
 /// The wildcard principal.
-const EVERYBODY: &str = "User:*";
+const ANY_PRINCIPAL: &str = "User:*";
 /// Longest name of a resource, in bytes.
 pub const RESOURCE_BYTES_MAX: usize = 255;
 /// Longest principal, in bytes: `User:` and a name.
@@ -202,7 +202,7 @@ pub struct Filter {
     /// Resource name.
     pub name: Option<String>,
     /// Matching mode for `name`.
-    pub pattern: Meant,
+    pub pattern: PatternFilter,
     /// The principal.
     pub principal: Option<String>,
     /// The host.
@@ -215,39 +215,39 @@ pub struct Filter {
 
 /// Matching mode for the resource name of a filter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Meant {
+pub enum PatternFilter {
     /// ACLs with exactly this name and any pattern type.
     #[default]
     Any,
     /// ACLs that apply to a resource with this name.
     Match,
     /// ACLs with exactly this name and pattern type.
-    As(Pattern),
+    Exact(Pattern),
 }
 
 impl Filter {
     /// Returns whether the filter matches `acl`.
     #[must_use]
-    pub fn means(&self, acl: &Acl) -> bool {
+    pub fn matches(&self, acl: &Acl) -> bool {
         fn same<T: PartialEq + ?Sized>(wanted: Option<&T>, is: &T) -> bool {
             wanted.is_none_or(|wanted| wanted == is)
         }
         let host = self.host.as_deref().map(|text| host(text).unwrap_or_else(|| text.to_owned()));
         same(self.resource.as_ref(), &acl.resource)
-            && self.means_name(acl)
+            && self.matches_name(acl)
             && same(self.principal.as_ref(), &acl.principal)
             && same(host.as_ref(), &acl.host)
             && same(self.operation.as_ref(), &acl.operation)
             && same(self.permission.as_ref(), &acl.permission)
     }
 
-    fn means_name(&self, acl: &Acl) -> bool {
+    fn matches_name(&self, acl: &Acl) -> bool {
         let name = self.name.as_deref();
         match (self.pattern, acl.pattern) {
-            (Meant::As(wanted), is) if wanted != is => false,
-            (Meant::Match, Pattern::Literal) => name.is_none_or(|name| name == acl.name || acl.name == ANY),
-            (Meant::Match, Pattern::Prefixed) => name.is_none_or(|name| name.starts_with(&acl.name)),
-            (Meant::Any | Meant::As(_), _) => name.is_none_or(|name| name == acl.name),
+            (PatternFilter::Exact(wanted), is) if wanted != is => false,
+            (PatternFilter::Match, Pattern::Literal) => name.is_none_or(|name| name == acl.name || acl.name == ANY),
+            (PatternFilter::Match, Pattern::Prefixed) => name.is_none_or(|name| name.starts_with(&acl.name)),
+            (PatternFilter::Any | PatternFilter::Exact(_), _) => name.is_none_or(|name| name == acl.name),
         }
     }
 }
@@ -261,7 +261,7 @@ struct Rule {
 }
 
 impl Rule {
-    fn speaks_of(&self, host: &str, operation: Operation) -> bool {
+    fn applies_to(&self, host: &str, operation: Operation) -> bool {
         (self.host == ANY || self.host == host)
             && (self.operation == Operation::All || self.operation == operation || self.implies(operation))
     }
@@ -280,17 +280,17 @@ impl Rule {
 }
 
 /// Rules of one principal and pattern type, keyed by resource name.
-type Named = BTreeMap<String, BTreeSet<Rule>>;
+type RulesByName = BTreeMap<String, BTreeSet<Rule>>;
 
 /// Rules of one principal about resources of one type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Rules {
-    literal: Named,
-    prefixed: Named,
+    literal: RulesByName,
+    prefixed: RulesByName,
 }
 
 impl Rules {
-    fn named(&mut self, pattern: Pattern) -> &mut Named {
+    fn named(&mut self, pattern: Pattern) -> &mut RulesByName {
         match pattern {
             Pattern::Literal => &mut self.literal,
             Pattern::Prefixed => &mut self.prefixed,
@@ -298,26 +298,26 @@ impl Rules {
     }
 
     /// Returns all rules that apply to a resource with this name.
-    fn about(&self, name: &str) -> impl Iterator<Item = &Rule> {
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Rule> {
         let literal = [self.literal.get(name), self.literal.get(ANY).filter(|_| name != ANY)];
-        literal.into_iter().flatten().flatten().chain(beginnings(&self.prefixed, name).flatten())
+        literal.into_iter().flatten().flatten().chain(prefix_rules(&self.prefixed, name).flatten())
     }
 }
 
 /// Returns the rules for each prefix of `name`, longest first.
 ///
 /// After each lookup the search continues from the common prefix of `name` and the key found. The number of lookups thus depends on the matching and common prefixes, not on the total number of keys.
-fn beginnings<'a>(prefixed: &'a Named, name: &str) -> impl Iterator<Item = &'a BTreeSet<Rule>> {
+fn prefix_rules<'a>(prefixed: &'a RulesByName, name: &str) -> impl Iterator<Item = &'a BTreeSet<Rule>> {
     let mut end = name.len();
     std::iter::from_fn(move || {
         while end > 0 {
-            let (beginning, rules) = prefixed.range::<str, _>((Bound::Unbounded, Bound::Included(&name[..end]))).next_back()?;
-            if name.starts_with(&**beginning) {
+            let (prefix, rules) = prefixed.range::<str, _>((Bound::Unbounded, Bound::Included(&name[..end]))).next_back()?;
+            if name.starts_with(&**prefix) {
                 // Any further matching prefix is shorter.
-                end = name.floor_char_boundary(beginning.len().saturating_sub(1));
+                end = name.floor_char_boundary(prefix.len().saturating_sub(1));
                 return Some(rules);
             }
-            let common = beginning.bytes().zip(name.bytes()).take_while(|(a, b)| a == b).count();
+            let common = prefix.bytes().zip(name.bytes()).take_while(|(a, b)| a == b).count();
             end = name.floor_char_boundary(common);
         }
         None
@@ -336,7 +336,7 @@ impl Acls {
     #[must_use]
     pub fn allows(&self, principal: &str, host: &str, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let mut allowed = false;
-        for rule in self.of(principal, resource).flat_map(|rules| rules.about(name)).filter(|rule| rule.speaks_of(host, operation)) {
+        for rule in self.rules_for(principal, resource).flat_map(|rules| rules.matching(name)).filter(|rule| rule.applies_to(host, operation)) {
             if rule.permission == Permission::Deny {
                 return false;
             }
@@ -348,30 +348,30 @@ impl Acls {
     /// Returns whether `principal` may perform `operation` on at least one possible resource of this type.
     #[must_use]
     pub fn allows_some(&self, principal: &str, host: &str, operation: Operation, resource: ResourceType) -> bool {
-        let speaks =
-            |rules: &BTreeSet<Rule>, permission| rules.iter().any(|rule| rule.permission == permission && rule.speaks_of(host, operation));
+        let applies =
+            |rules: &BTreeSet<Rule>, permission| rules.iter().any(|rule| rule.permission == permission && rule.applies_to(host, operation));
         let denied = |name: &str, pattern| {
-            self.of(principal, resource).any(|rules| {
-                let denies = |rules: &BTreeSet<Rule>| speaks(rules, Permission::Deny);
+            self.rules_for(principal, resource).any(|rules| {
+                let denies = |rules: &BTreeSet<Rule>| applies(rules, Permission::Deny);
                 let all = rules.literal.get(ANY).is_some_and(denies);
                 let same = pattern == Pattern::Literal && rules.literal.get(name).is_some_and(denies);
                 // A prefix deny does not cancel a wildcard allow: other names remain allowed.
                 let is_every = pattern == Pattern::Literal && name == ANY;
-                all || same || (!is_every && beginnings(&rules.prefixed, name).any(denies))
+                all || same || (!is_every && prefix_rules(&rules.prefixed, name).any(denies))
             })
         };
-        self.of(principal, resource).any(|rules| {
+        self.rules_for(principal, resource).any(|rules| {
             let literal = rules.literal.iter().map(|(name, rules)| (name, rules, Pattern::Literal));
             let prefixed = rules.prefixed.iter().map(|(name, rules)| (name, rules, Pattern::Prefixed));
-            literal.chain(prefixed).any(|(name, rules, pattern)| speaks(rules, Permission::Allow) && !denied(name, pattern))
+            literal.chain(prefixed).any(|(name, rules, pattern)| applies(rules, Permission::Allow) && !denied(name, pattern))
         })
     }
 
     /// Returns the rules of `principal` and of the wildcard principal.
-    fn of(&self, principal: &str, resource: ResourceType) -> impl Iterator<Item = &Rules> {
+    fn rules_for(&self, principal: &str, resource: ResourceType) -> impl Iterator<Item = &Rules> {
         let rules = self.rules.get(&resource);
-        let own = rules.and_then(|rules| rules.get(principal)).filter(|_| principal != EVERYBODY);
-        own.into_iter().chain(rules.and_then(|rules| rules.get(EVERYBODY)))
+        let own = rules.and_then(|rules| rules.get(principal)).filter(|_| principal != ANY_PRINCIPAL);
+        own.into_iter().chain(rules.and_then(|rules| rules.get(ANY_PRINCIPAL)))
     }
 
     /// Returns the number of ACLs.
@@ -430,14 +430,14 @@ impl Acls {
 
     /// Panics if an invariant is broken; run after every change in tests and simulation.
     pub fn check(&self) {
-        let filed: usize = self
+        let indexed: usize = self
             .rules
             .values()
             .flat_map(BTreeMap::values)
             .flat_map(|r| r.literal.values().chain(r.prefixed.values()))
             .map(BTreeSet::len)
             .sum();
-        assert_eq!(filed, self.all.len(), "each ACL is indexed as exactly one rule");
+        assert_eq!(indexed, self.all.len(), "each ACL is indexed as exactly one rule");
     }
 }
 

@@ -141,7 +141,7 @@ impl Credential {
 
     /// Returns the reason why the credential is invalid, if it is.
     #[must_use]
-    pub fn fault(&self, mechanism: Mechanism) -> Option<String> {
+    pub fn validation_error(&self, mechanism: Mechanism) -> Option<String> {
         if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&self.iterations) {
             return Some(format!("{} iterations, expected {ITERATIONS_MIN} to {ITERATIONS_MAX}", self.iterations));
         }
@@ -174,29 +174,29 @@ pub fn check_password(credential: &Credential, mechanism: Mechanism, password: &
 
 /// Verifies a client key against the stored key in constant time.
 pub(super) fn is_client_key(credential: &Credential, mechanism: Mechanism, client_key: &[u8]) -> bool {
-    let shown = digest::digest(mechanism.digest(), client_key);
+    let presented = digest::digest(mechanism.digest(), client_key);
     // Compare HMACs under a random key, in constant time, so that timing does not reveal how many bytes match.
     let key = hmac::Key::new(hmac::HMAC_SHA256, &super::random::<32>());
-    hmac::verify(&key, shown.as_ref(), hmac::sign(&key, &credential.stored_key).as_ref()).is_ok()
+    hmac::verify(&key, presented.as_ref(), hmac::sign(&key, &credential.stored_key).as_ref()).is_ok()
 }
 
 /// Generator of fake credentials for unknown users, which prevents user name enumeration.
 ///
 /// The salt is derived from a secret, so it is stable for each name. No password matches a fake credential.
 #[derive(Clone)]
-pub struct Strangers {
+pub struct FakeCredentials {
     secret: hmac::Key,
     /// Iteration counts of the real users; empty for the default.
     iterations: Vec<u32>,
 }
 
-impl fmt::Debug for Strangers {
+impl fmt::Debug for FakeCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("FakeCredentials")
     }
 }
 
-impl Strangers {
+impl FakeCredentials {
     /// Creates a generator keyed by `secret`. Nodes that share the secret generate identical credentials.
     #[must_use]
     pub fn new(secret: &[u8; 32]) -> Self {
@@ -205,13 +205,13 @@ impl Strangers {
 
     /// Returns a copy that picks from the real users' iteration counts, so that the count does not reveal whether a user exists.
     #[must_use]
-    pub fn among(&self, iterations: impl Iterator<Item = u32>) -> Self {
+    pub fn with_iterations(&self, iterations: impl Iterator<Item = u32>) -> Self {
         Self { secret: self.secret.clone(), iterations: iterations.collect() }
     }
 
     /// Returns a stable, unpredictable hash of `what`.
     #[must_use]
-    pub fn number_of(&self, what: &str) -> u64 {
+    pub fn keyed_hash(&self, what: &str) -> u64 {
         let tag = hmac::sign(&self.secret, what.as_bytes());
         tag.as_ref().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
@@ -225,7 +225,7 @@ impl Strangers {
             bytes
         };
         let key_bytes = mechanism.key_bytes();
-        let pick = self.number_of(&format!("iterations {} {user}", mechanism.name())) as usize;
+        let pick = self.keyed_hash(&format!("iterations {} {user}", mechanism.name())) as usize;
         let iterations = self.iterations.get(pick % self.iterations.len().max(1)).copied().unwrap_or(ITERATIONS_DEFAULT);
         Credential {
             salt: cut(made("salt"), SALT_BYTES),

@@ -15,11 +15,11 @@ mod principal;
 mod scram;
 
 pub use credential::{
-    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, PASSWORD_BYTES_MAX, SALT_BYTES_MAX, Strangers,
+    Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, PASSWORD_BYTES_MAX, SALT_BYTES_MAX, FakeCredentials,
     USER_BYTES_MAX, check_password,
 };
 pub use principal::{PrincipalRules, Rule};
-pub use scram::{MESSAGE_BYTES_MAX, Refused, Scram};
+pub use scram::{MESSAGE_BYTES_MAX, ScramError, Scram};
 
 use ring::rand::{SecureRandom, SystemRandom};
 

@@ -138,8 +138,8 @@ mod tests {
         assert_eq!(rules(&["RULE:^CN=(.*?),.*$/$1/U"]).user("CN=ann,O=x").as_deref(), Some("ANN"));
         let strict = rules(&["RULE:CN=([a-z]+),O=x/$1x_$2$/"]);
         assert_eq!(strict.user("CN=ann,O=x").as_deref(), Some("annx_$"), "a group reference ends at its last digit; a missing group is empty");
-        for strange in ["CN=ann,O=xy", "O=x,CN=ann,O=x", "CN=ann", ""] {
-            assert_eq!(strict.user(strange), None, "{strange}");
+        for unmatched in ["CN=ann,O=xy", "O=x,CN=ann,O=x", "CN=ann", ""] {
+            assert_eq!(strict.user(unmatched), None, "{unmatched}");
         }
         assert_eq!(rules(&["RULE:CN=(a\\/b)/$1\\/c/"]).user("CN=a/b").as_deref(), Some("a/b/c"));
         assert_eq!(rules(&["RULE:CN=(.*)/$2/"]).user("CN=a"), None, "an empty user name is rejected");

@@ -7,7 +7,7 @@ fn node_reports_its_identity_from_recovery_through_shutdown() {
     let view = View::new(Arc::clone(&shared), 1);
     let who = || (view.about().cluster_id, view.about().node_id);
     assert_eq!(who(), (String::new(), 0));
-    let identity = Identity { cluster_id: 0xabc, node_id: 7, homes: 1 };
+    let identity = Identity { cluster_id: 0xabc, node_id: 7, log_dirs: 1 };
     let known = || ("0000000000000abc".to_owned(), 7);
     shared.advance(Stage::Recovering(identity));
     assert_eq!(who(), known());
@@ -21,17 +21,17 @@ fn node_reports_its_identity_from_recovery_through_shutdown() {
 fn node_catching_up_on_metadata_is_not_ready() {
     let shared = Arc::new(Shared::new());
     let view = View::new(Arc::clone(&shared), 1);
-    let identity = Identity { cluster_id: 1, node_id: 2, homes: 1 };
+    let identity = Identity { cluster_id: 1, node_id: 2, log_dirs: 1 };
     assert_eq!(view.unready(), ["starting"]);
     shared.advance(Stage::Recovering(identity));
     assert_eq!(view.unready(), ["recovering the journals"]);
-    shared.set_learning(true);
-    assert_eq!(view.unready(), [LEARNING]);
+    shared.set_catching_up(true);
+    assert_eq!(view.unready(), [CATCHING_UP]);
     shared.advance(Stage::Serving { identity, port: 1, ports: Arc::from([2]) });
-    assert_eq!(view.unready(), [LEARNING], "the startup wait has timed out, and clients get retriable errors");
-    shared.set_learning(false);
+    assert_eq!(view.unready(), [CATCHING_UP], "the startup wait has timed out, and clients get retriable errors");
+    shared.set_catching_up(false);
     assert_eq!(view.unready(), [""; 0]);
-    shared.set_learning(true);
+    shared.set_catching_up(true);
     shared.stop();
     assert_eq!(view.unready(), ["stopping"]);
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     honest::Honest,
-    node::{MEMORY, Node, PATIENCE},
-    wire::{Client, fill, packed},
+    node::{MEMORY, Node, TIMEOUT},
+    wire::{Client, fill, compressed_batch},
 };
 use bytes::BytesMut;
 use millpond_batch::Compression;
@@ -41,7 +41,7 @@ fn decompression_bombs_do_not_exceed_the_memory_budget() {
         let (_, _): (TopicReply, _) = client.get(Kind::CreateTopic, &create);
     }
     for codec in BOMBS {
-        let bomb = packed(&vec![0; BOMB_BYTES], codec);
+        let bomb = compressed_batch(&vec![0; BOMB_BYTES], codec);
         println!("{codec}: {} bytes for {BOMB_BYTES}", bomb.len());
         for _ in 0..5 {
             let reply = client.produce("bombs", 0, std::slice::from_ref(&bomb));
@@ -51,7 +51,7 @@ fn decompression_bombs_do_not_exceed_the_memory_budget() {
         }
         node.check_memory();
     }
-    let large: Vec<BytesMut> = LARGE.iter().map(|(codec, bytes)| packed(&vec![0; *bytes], *codec)).collect();
+    let large: Vec<BytesMut> = LARGE.iter().map(|(codec, bytes)| compressed_batch(&vec![0; *bytes], *codec)).collect();
     for (number, bomb) in large.iter().enumerate() {
         for (topic, partition) in [("bombs", number as u32), ("compacted", 0), ("compacted", 1)] {
             let reply = client.produce(topic, partition, std::slice::from_ref(bomb));
@@ -67,9 +67,9 @@ fn decompression_bombs_do_not_exceed_the_memory_budget() {
         assert!(reply.results.iter().all(|r| r.failure.is_none() && r.offset == 0), "{reply:?}");
         honest.round(&node);
     }
-    assert!(began.elapsed() < PATIENCE);
+    assert!(began.elapsed() < TIMEOUT);
     // And so does compaction, once there is something to compact.
-    let small: Vec<BytesMut> = (0..8).map(|_| packed(&[1; 200_000], Compression::None)).collect();
+    let small: Vec<BytesMut> = (0..8).map(|_| compressed_batch(&[1; 200_000], Compression::None)).collect();
     for partition in 0..2 {
         for _ in 0..2 {
             let reply = client.produce("compacted", partition, &small);

@@ -11,7 +11,7 @@ use millpond_runtime::sys;
 use millpond_wire::messages::{Code, Fetch, FetchPartition, FetchReply, Kind, ProduceResult};
 
 /// Bytes that can be written before the disk counts as full. Approximate, because other programs use the disk too.
-const LEFT: Bytes = Bytes::mib(400);
+const HEADROOM: Bytes = Bytes::mib(400);
 /// Bytes after which the disk must be full, even if other programs have freed space.
 const WRITTEN_MAX: Bytes = Bytes::mib(4 * 1024);
 const VALUE_BYTES: usize = 120_000;
@@ -58,8 +58,8 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
     Client::connect(&node.address()).create("filling", 2);
     node.kill();
     let free = sys::space(&node.data()).expect("a file system").free;
-    assert!(free > 2 * LEFT.0, "not enough free disk space for this test");
-    node.set_options(&["--disk-reserve", &(free - LEFT.0).to_string()]);
+    assert!(free > 2 * HEADROOM.0, "not enough free disk space for this test");
+    node.set_options(&["--disk-reserve", &(free - HEADROOM.0).to_string()]);
     node.serve();
     let mut client = Client::connect(&node.address());
     let mut acked = [0, 0];

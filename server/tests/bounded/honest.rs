@@ -2,7 +2,7 @@
 
 use crate::{
     node::{CORES, Node},
-    wire::{Answer, Client, batch},
+    wire::{Response, Client, batch},
 };
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, records, split};
@@ -26,17 +26,17 @@ impl Honest {
         let mut first = Client::connect(&node.address());
         first.create("honest", 2);
         first.create("honest-large", 1);
-        Self::again(node, Vec::new())
+        Self::connect(node, Vec::new())
     }
 
     /// Connects to the existing topic, which must contain the records in `written`.
-    fn again(node: &Node, written: Vec<Vec<u8>>) -> Self {
+    fn connect(node: &Node, written: Vec<Vec<u8>>) -> Self {
         Self { clients: (0..CORES).map(|core| Client::connect(&node.core(core))).collect(), written }
     }
 
     /// Replaces all connections with new ones.
     pub(crate) fn reconnect(&mut self, node: &Node) {
-        *self = Self::again(node, std::mem::take(&mut self.written));
+        *self = Self::connect(node, std::mem::take(&mut self.written));
     }
 
     /// Writes and reads through every core, in a partition of each core; panics if anything fails or takes too long. New
@@ -101,8 +101,8 @@ impl Honest {
                 let at =
                     FetchPartition { topic: "honest".into(), partition, offset: next as u64, bytes_max: 0, ..FetchPartition::default() };
                 let fetch = Fetch { partitions: vec![at], bytes_max: 1 << 20, wait_ms_max: 1_000, ..Fetch::default() };
-                let (reply, payload): (FetchReply, _) = match self.clients[core].ask(Kind::Fetch, &fetch) {
-                    Answer::Reply(frame) => (frame.message().expect("a fetch response"), frame.payload),
+                let (reply, payload): (FetchReply, _) = match self.clients[core].request(Kind::Fetch, &fetch) {
+                    Response::Reply(frame) => (frame.message().expect("a fetch response"), frame.payload),
                     other => panic!("fetch: {other:?}"),
                 };
                 assert!(reply.partitions[0].failure.is_none(), "{reply:?}");

@@ -3,7 +3,7 @@
 use crate::{
     honest::Honest,
     node::{Bytes, Node},
-    wire::{Client, Crowd, batch, frame, produce},
+    wire::{Client, Swarm, batch, frame, produce},
 };
 use millpond_wire::messages::{Fetch, FetchPartition, Kind};
 use std::time::{Duration, Instant};
@@ -23,12 +23,12 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
         for partition in 0..PARTITIONS {
             client.write(&produce(&name, partition, &one));
             if partition % 100 == 99 {
-                (0..100).for_each(|_| assert!(matches!(client.answer(), crate::wire::Answer::Reply(_))));
+                (0..100).for_each(|_| assert!(matches!(client.read_response(), crate::wire::Response::Reply(_))));
             }
         }
     }
     let partitions = node.resident();
-    let idle = Crowd::connect(&node, CONNECTIONS);
+    let idle = Swarm::connect(&node, CONNECTIONS);
     let mut honest = Honest::new(&node);
     honest.round(&node);
     println!("{partitions} with the partitions, {} with the connections", node.resident());
@@ -40,8 +40,8 @@ fn ten_thousand_connections_and_partitions_take_less_than_a_gibibyte() {
 /// One connection is idle; another long-polls an empty topic.
 #[test]
 fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
-    const WATCHED: Duration = Duration::from_secs(8);
-    let node = Node::alone();
+    const MEASURE_FOR: Duration = Duration::from_secs(8);
+    let node = Node::start_exclusive();
     let mut client = Client::connect(&node.address());
     client.create("quiet", 2);
     let mut waits = Client::connect(&node.core(0));
@@ -51,7 +51,7 @@ fn an_idle_server_takes_less_than_a_hundredth_of_a_core() {
     // Let the background work of startup and topic creation finish.
     std::thread::sleep(Duration::from_secs(3));
     let (began, before) = (Instant::now(), node.cpu());
-    std::thread::sleep(WATCHED);
+    std::thread::sleep(MEASURE_FOR);
     let share = (node.cpu() - before).as_secs_f64() / began.elapsed().as_secs_f64();
     println!("an idle server takes {:.2} % of a core", share * 100.0);
     assert!(share < 0.01, "{:.2} % of a core", share * 100.0);

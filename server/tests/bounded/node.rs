@@ -18,7 +18,7 @@ pub(crate) const CORES: u16 = 2;
 /// Smallest memory budget that a two-core server accepts.
 pub(crate) const MEMORY: Bytes = Bytes::mib(128);
 /// Timeout for operations whose duration depends mainly on the machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lines of the server's log that are shown when a test fails.
 const LOG_LINES: usize = 60;
@@ -42,9 +42,9 @@ impl fmt::Display for Bytes {
     }
 }
 
-enum Turn {
+enum MachineGuard {
     Shared { _held: RwLockReadGuard<'static, ()> },
-    Alone { _held: RwLockWriteGuard<'static, ()> },
+    Exclusive { _held: RwLockWriteGuard<'static, ()> },
 }
 
 /// A server process. Dropping it kills the process and removes its data.
@@ -53,10 +53,10 @@ pub(crate) struct Node {
     data: tempfile::TempDir,
     port: u16,
     memory: Bytes,
-    more: Vec<String>,
+    extra_args: Vec<String>,
     /// RSS right after startup.
     base: Bytes,
-    _turn: Turn,
+    _guard: MachineGuard,
 }
 
 impl Drop for Node {
@@ -78,23 +78,23 @@ impl Node {
     }
 
     /// Starts a server with the given budget and extra arguments.
-    pub(crate) fn with(memory: Bytes, more: &[&str]) -> Self {
+    pub(crate) fn with(memory: Bytes, extra_args: &[&str]) -> Self {
         // Ignore poisoning, so that one failed test does not fail the others.
         let held = MACHINE.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Self::begin(memory, more, Turn::Shared { _held: held })
+        Self::begin(memory, extra_args, MachineGuard::Shared { _held: held })
     }
 
     /// Like `start`, but excludes all other tests of this target.
-    pub(crate) fn alone() -> Self {
+    pub(crate) fn start_exclusive() -> Self {
         let held = MACHINE.write().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Self::begin(MEMORY, &[], Turn::Alone { _held: held })
+        Self::begin(MEMORY, &[], MachineGuard::Exclusive { _held: held })
     }
 
-    fn begin(memory: Bytes, more: &[&str], turn: Turn) -> Self {
+    fn begin(memory: Bytes, extra_args: &[&str], guard: MachineGuard) -> Self {
         // Use a real disk: in-memory file systems do not support O_DIRECT.
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
-        let more = more.iter().map(|&option| option.to_owned()).collect();
-        let mut node = Self { child: None, data, port: free_ports(CORES + 1), memory, more, base: Bytes(0), _turn: turn };
+        let extra_args = extra_args.iter().map(|&option| option.to_owned()).collect();
+        let mut node = Self { child: None, data, port: free_ports(CORES + 1), memory, extra_args, base: Bytes(0), _guard: guard };
         node.serve();
         node
     }
@@ -105,7 +105,7 @@ impl Node {
         let mut child = Command::new(env!("CARGO_BIN_EXE_millpond"))
             .args(["serve", "--http", "off", "--no-pin", "--json", "--memory", &self.memory.0.to_string()])
             .args(["--cores", &CORES.to_string(), "--listen", &self.address()])
-            .args(&self.more)
+            .args(&self.extra_args)
             .arg("--data")
             .arg(self.data.path().join("data"))
             .stdout(Stdio::piped())
@@ -114,14 +114,14 @@ impl Node {
             .expect("the program was built");
         let stdout = child.stdout.take().expect("piped");
         self.child = Some(child);
-        let (say, said) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         std::thread::spawn(move || {
             let mut line = String::new();
             // After a read error, the assertion below fails.
             let _ = BufReader::new(stdout).read_line(&mut line);
-            let _ = say.send(line);
+            let _ = sender.send(line);
         });
-        let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "timed out".into());
+        let line = receiver.recv_timeout(TIMEOUT).unwrap_or_else(|_| "timed out".into());
         assert!(line.contains("listen"), "server failed to start: {line}\n{}", self.log());
         self.base = self.resident();
     }
@@ -135,8 +135,8 @@ impl Node {
     }
 
     /// Sets the extra arguments for later starts.
-    pub(crate) fn set_options(&mut self, more: &[&str]) {
-        self.more = more.iter().map(|&option| option.to_owned()).collect();
+    pub(crate) fn set_options(&mut self, extra_args: &[&str]) {
+        self.extra_args = extra_args.iter().map(|&option| option.to_owned()).collect();
     }
 
     /// Returns the address shared by all cores.
@@ -216,7 +216,7 @@ impl Node {
 
 /// Polls until `done` returns true. Panics on timeout.
 pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !done() {
         assert!(Instant::now() < until, "{what}: timed out");
         std::thread::sleep(Duration::from_millis(10));

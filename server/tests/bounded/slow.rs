@@ -3,13 +3,13 @@
 use crate::{
     honest::Honest,
     node::{MEMORY, Node},
-    wire::{Client, Crowd, fill, frame},
+    wire::{Client, Swarm, fill, frame},
 };
 use bytes::Bytes;
 use millpond_wire::messages::{Fetch, FetchPartition, Kind, Metadata};
 use std::time::{Duration, Instant};
 
-const PUSH: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a fetch request for the maximum response size.
 fn fetch(n: usize) -> Bytes {
@@ -31,9 +31,9 @@ fn a_client_that_never_reads() {
     let node = Node::start();
     fill(&node, STORED);
     let mut honest = Honest::new(&node);
-    let mut crowd = Crowd::connect(&node, 200);
-    crowd.give(|n| Bytes::from(fetch(n).repeat(1_000)));
-    crowd.push(PUSH);
+    let mut swarm = Swarm::connect(&node, 200);
+    swarm.set_output(|n| Bytes::from(fetch(n).repeat(1_000)));
+    swarm.push(SEND_TIMEOUT);
     honest.round(&node);
     node.check_memory();
 }
@@ -44,14 +44,14 @@ fn slow_consumers() {
     let node = Node::start();
     fill(&node, STORED);
     let mut honest = Honest::new(&node);
-    let mut crowd = Crowd::connect(&node, 100);
-    crowd.give(|n| Bytes::from(fetch(n).repeat(100)));
+    let mut swarm = Swarm::connect(&node, 100);
+    swarm.set_output(|n| Bytes::from(fetch(n).repeat(100)));
     let until = Instant::now() + Duration::from_secs(8);
     let mut rounds = 0;
     let mut taken = 0;
     while Instant::now() < until {
-        crowd.push(Duration::from_millis(10));
-        taken += crowd.sip(16 << 10);
+        swarm.push(Duration::from_millis(10));
+        taken += swarm.read_some(16 << 10);
         rounds += 1;
         if rounds % 20 == 0 {
             honest.round(&node);
@@ -59,7 +59,7 @@ fn slow_consumers() {
     }
     println!("{taken} bytes were taken in {rounds} rounds");
     assert!(taken > 0);
-    assert!(crowd.alive() > 0, "connections that make progress stay open");
+    assert!(swarm.alive() > 0, "connections that make progress stay open");
     node.check_memory();
 }
 
@@ -69,9 +69,9 @@ fn a_steady_slow_consumer_gets_all() {
     let node = Node::start();
     fill(&node, MEMORY.0 as usize / 2);
     let mut honest = Honest::new(&node);
-    let mut crowd = Crowd::connect(&node, 100);
-    crowd.give(|n| Bytes::from(fetch(n).repeat(1_000)));
-    crowd.push(PUSH);
+    let mut swarm = Swarm::connect(&node, 100);
+    swarm.set_output(|n| Bytes::from(fetch(n).repeat(1_000)));
+    swarm.push(SEND_TIMEOUT);
     let mut client = Client::connect(&node.core(0));
     let mut next = 0;
     let end = loop {
@@ -106,9 +106,9 @@ fn unread_metadata_responses_use_bounded_memory() {
     let mut honest = Honest::new(&node);
     let one = frame(Kind::Metadata, &Metadata { topics: Vec::new(), internal: true, rack: String::new() }, &[]);
     let many = Bytes::from(one.repeat(2_000));
-    let mut crowd = Crowd::connect(&node, 400);
-    crowd.give(|_| many.clone());
-    crowd.push(PUSH);
+    let mut swarm = Swarm::connect(&node, 400);
+    swarm.set_output(|_| many.clone());
+    swarm.push(SEND_TIMEOUT);
     honest.round(&node);
     node.check_memory();
 }

@@ -3,7 +3,7 @@
 use crate::{
     honest::Honest,
     node::{MEMORY, Node},
-    wire::{Client, Crowd, fill, frame},
+    wire::{Client, Swarm, fill, frame},
 };
 use bytes::Bytes;
 use millpond_wire::messages::{
@@ -13,7 +13,7 @@ use millpond_wire::messages::{
 use prost::Message;
 use std::time::Duration;
 
-const PUSH: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a fetch request that long-polls `partitions` empty partitions.
 fn long_poll(partitions: u32) -> Bytes {
@@ -29,9 +29,9 @@ fn long_polls_by_the_thousand() {
     let mut honest = Honest::new(&node);
     Client::connect(&node.address()).create("quiet", 2_000);
     let (narrow, wide) = (Bytes::from(long_poll(10).repeat(5_000)), Bytes::from(long_poll(2_000).repeat(100)));
-    let mut crowd = Crowd::connect(&node, 500);
-    crowd.give(|n| if n % 2 == 0 { narrow.clone() } else { wide.clone() });
-    crowd.push(PUSH);
+    let mut swarm = Swarm::connect(&node, 500);
+    swarm.set_output(|n| if n % 2 == 0 { narrow.clone() } else { wide.clone() });
+    swarm.push(SEND_TIMEOUT);
     honest.round(&node);
     node.check_memory();
 }
@@ -52,7 +52,7 @@ fn group_calls_by_the_thousand() {
             bytes.extend_from_slice(&frame(Kind::GroupHeartbeat, &join, &[]));
             let at =
                 |p: u32| Position { topic: "grouped".into(), partition: p % 100, offset: 5, metadata: "m".repeat(200), leader_epoch: None };
-            let commit = CommitOffsets { group: format!("alone-{n}"), positions: (0..900).map(at).collect(), ..CommitOffsets::default() };
+            let commit = CommitOffsets { group: format!("alone-{n}"), offsets: (0..900).map(at).collect(), ..CommitOffsets::default() };
             bytes.extend_from_slice(&frame(Kind::CommitOffsets, &commit, &[]));
             let all = FetchOffsets { group: format!("alone-{n}"), partitions: Vec::new() };
             bytes.extend_from_slice(&frame(Kind::FetchOffsets, &all, &[]));
@@ -61,9 +61,9 @@ fn group_calls_by_the_thousand() {
         Bytes::from(bytes)
     };
     let scripts: Vec<Bytes> = (0..20).map(calls).collect();
-    let mut crowd = Crowd::connect(&node, 300);
-    crowd.give(|n| scripts[n % scripts.len()].clone());
-    crowd.push(PUSH);
+    let mut swarm = Swarm::connect(&node, 300);
+    swarm.set_output(|n| scripts[n % scripts.len()].clone());
+    swarm.push(SEND_TIMEOUT);
     honest.round(&node);
     node.check_memory();
 }
@@ -77,42 +77,42 @@ fn a_message_of_millions_of_parts_is_refused() {
     let mut honest = Honest::new(&node);
     let list = |message: &dyn Fn() -> Bytes| message();
     let messages: Vec<(Kind, Bytes)> = vec![
-        (Kind::Fetch, list(&|| bare(&Fetch { partitions: vec![FetchPartition::default(); PARTS], ..Fetch::default() }))),
-        (Kind::ListOffsets, list(&|| bare(&ListOffsets { partitions: vec![ListOffset::default(); PARTS] }))),
-        (Kind::Metadata, list(&|| bare(&Metadata { topics: vec![String::new(); PARTS], internal: false, rack: String::new() }))),
-        (Kind::Produce, list(&|| bare(&Produce { batches: vec![ProduceBatch::default(); PARTS], acks: 0 }))),
-        (Kind::CommitOffsets, list(&|| bare(&CommitOffsets { positions: vec![Position::default(); PARTS], ..CommitOffsets::default() }))),
+        (Kind::Fetch, list(&|| encode_message(&Fetch { partitions: vec![FetchPartition::default(); PARTS], ..Fetch::default() }))),
+        (Kind::ListOffsets, list(&|| encode_message(&ListOffsets { partitions: vec![ListOffset::default(); PARTS] }))),
+        (Kind::Metadata, list(&|| encode_message(&Metadata { topics: vec![String::new(); PARTS], internal: false, rack: String::new() }))),
+        (Kind::Produce, list(&|| encode_message(&Produce { batches: vec![ProduceBatch::default(); PARTS], acks: 0 }))),
+        (Kind::CommitOffsets, list(&|| encode_message(&CommitOffsets { offsets: vec![Position::default(); PARTS], ..CommitOffsets::default() }))),
         (Kind::FetchOffsets, {
             let partitions = vec![TopicPartitions::default(); PARTS];
-            bare(&FetchOffsets { group: "g".into(), partitions })
+            encode_message(&FetchOffsets { group: "g".into(), partitions })
         }),
         (Kind::GroupHeartbeat, {
             let (topics, owned) = (vec![String::new(); PARTS / 4], vec![TopicPartitions::default(); PARTS / 4]);
-            bare(&GroupHeartbeat { group: "g".into(), member_id: "m".into(), topics, owned, ..GroupHeartbeat::default() })
+            encode_message(&GroupHeartbeat { group: "g".into(), member_id: "m".into(), topics, owned, ..GroupHeartbeat::default() })
         }),
     ];
     for (kind, message) in &messages {
         let mut client = Client::connect(&node.address());
-        client.write(&whole(*kind, message));
-        let failure = client.answer().failure();
+        client.write(&encode_frame(*kind, message));
+        let failure = client.read_response().failure();
         assert!(matches!(failure.code(), Code::TooLarge | Code::InvalidArgument), "{kind:?}: {failure:?}");
         assert!(!failure.advice.is_empty(), "{kind:?}: {failure:?}");
     }
-    let mut crowd = Crowd::connect(&node, 200);
-    crowd.give(|n| {
+    let mut swarm = Swarm::connect(&node, 200);
+    swarm.set_output(|n| {
         let (kind, message) = &messages[n % messages.len()];
-        whole(*kind, message)
+        encode_frame(*kind, message)
     });
-    crowd.push(PUSH);
+    swarm.push(SEND_TIMEOUT);
     honest.round(&node);
     node.check_memory();
 }
 
-fn bare(message: &impl Message) -> Bytes {
+fn encode_message(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-fn whole(kind: Kind, message: &Bytes) -> Bytes {
+fn encode_frame(kind: Kind, message: &Bytes) -> Bytes {
     let mut bytes = Vec::with_capacity(20 + message.len());
     bytes.extend_from_slice(&(16 + message.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&(kind as u16).to_le_bytes());

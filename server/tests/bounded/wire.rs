@@ -1,6 +1,6 @@
 //! Raw clients of the native protocol: a blocking client, and a swarm of connections driven by one thread.
 
-use crate::node::{Node, PATIENCE, eventually};
+use crate::node::{Node, TIMEOUT, eventually};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_wire::{
@@ -20,14 +20,14 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// Outcome of a request.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Reply(Frame),
     Failed(Failure),
     /// The server has closed the connection.
     Closed,
 }
 
-impl Answer {
+impl Response {
     /// Returns the failure. Panics on any other outcome.
     pub(crate) fn failure(self) -> Failure {
         match self {
@@ -52,11 +52,11 @@ pub(crate) fn hello() -> Bytes {
 
 /// A batch of one record.
 pub(crate) fn batch(value: &[u8]) -> BytesMut {
-    packed(value, Compression::None)
+    compressed_batch(value, Compression::None)
 }
 
 /// Builds a compressed batch of one record.
-pub(crate) fn packed(value: &[u8], codec: Compression) -> BytesMut {
+pub(crate) fn compressed_batch(value: &[u8], codec: Compression) -> BytesMut {
     let mut builder = Builder::new(codec, value.len() + 100);
     builder.append(1_700_000_000_000, Some(b"key"), Some(value), NO_HEADERS);
     builder.build(None).expect("there is memory")
@@ -78,19 +78,19 @@ pub(crate) struct Client {
 
 impl Client {
     /// Connects without a handshake.
-    pub(crate) fn silent(address: &str) -> Self {
+    pub(crate) fn connect_raw(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("it listens");
         stream.set_nodelay(true).expect("a socket");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a socket");
         Self { stream, buf: BytesMut::new() }
     }
 
     /// Connects and completes the handshake.
     pub(crate) fn connect(address: &str) -> Self {
-        let mut client = Self::silent(address);
+        let mut client = Self::connect_raw(address);
         client.write(&hello());
-        assert!(matches!(client.answer(), Answer::Reply(_)), "handshake succeeds");
+        assert!(matches!(client.read_response(), Response::Reply(_)), "handshake succeeds");
         client
     }
 
@@ -100,43 +100,43 @@ impl Client {
     }
 
     /// Reads the next response. Panics on timeout.
-    pub(crate) fn answer(&mut self) -> Answer {
+    pub(crate) fn read_response(&mut self) -> Response {
         let decoder = Decoder { frame_bytes_max: FRAME_BYTES_MAX };
         let mut piece = vec![0; 64 << 10];
         loop {
             if let Some(frame) = decoder.decode(&mut self.buf).expect("frames come from the server") {
                 if frame.flags.is_failure() {
-                    return Answer::Failed(Failure::decode(frame.meta).expect("a failure"));
+                    return Response::Failed(Failure::decode(frame.meta).expect("a failure"));
                 }
-                return Answer::Reply(frame);
+                return Response::Reply(frame);
             }
             match self.stream.read(&mut piece) {
-                Ok(0) => return Answer::Closed,
+                Ok(0) => return Response::Closed,
                 Ok(n) => self.buf.extend_from_slice(&piece[..n]),
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => panic!("no answer within {PATIENCE:?}"),
-                Err(_) => return Answer::Closed,
+                Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => panic!("no answer within {TIMEOUT:?}"),
+                Err(_) => return Response::Closed,
             }
         }
     }
 
     /// Reads until the server closes the connection.
-    pub(crate) fn rest(&mut self) -> Vec<u8> {
+    pub(crate) fn read_until_closed(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest).expect("it is closed in time");
         rest
     }
 
     /// Sends a request and waits for its response.
-    pub(crate) fn ask(&mut self, kind: Kind, message: &impl Message) -> Answer {
+    pub(crate) fn request(&mut self, kind: Kind, message: &impl Message) -> Response {
         self.write(&frame(kind, message, &[]));
-        self.answer()
+        self.read_response()
     }
 
     /// Like `request`, but decodes the reply and panics on failure.
     pub(crate) fn get<M: Message + Default>(&mut self, kind: Kind, message: &impl Message) -> (M, BytesMut) {
-        match self.ask(kind, message) {
-            Answer::Reply(frame) => (frame.message().expect("a reply of the expected type"), frame.payload),
+        match self.request(kind, message) {
+            Response::Reply(frame) => (frame.message().expect("a reply of the expected type"), frame.payload),
             other => panic!("{kind:?} from {:?}: {other:?}", self.stream.local_addr()),
         }
     }
@@ -151,8 +151,8 @@ impl Client {
     /// Appends batches, waits until all are synced, and returns the results.
     pub(crate) fn produce<B: AsRef<[u8]>>(&mut self, topic: &str, partition: u32, batches: &[B]) -> ProduceReply {
         self.write(&produce(topic, partition, batches));
-        match self.answer() {
-            Answer::Reply(frame) => frame.message().expect("a produce reply"),
+        match self.read_response() {
+            Response::Reply(frame) => frame.message().expect("a produce reply"),
             other => panic!("produce from {:?}: {other:?}", self.stream.local_addr()),
         }
     }
@@ -175,48 +175,48 @@ pub(crate) fn fill(node: &Node, bytes: usize) {
 }
 
 /// A set of non-blocking connections, each with its own data to send.
-pub(crate) struct Crowd {
+pub(crate) struct Swarm {
     members: Vec<Member>,
 }
 
 struct Member {
     stream: TcpStream,
     out: Bytes,
-    gone: bool,
+    closed: bool,
 }
 
 /// Time without progress after which sending stops.
 const STUCK_AFTER: Duration = Duration::from_millis(700);
 
-impl Crowd {
+impl Swarm {
     /// Opens `count` connections across all cores and completes their handshakes. Later responses are left unread.
     pub(crate) fn connect(node: &Node, count: usize) -> Self {
-        let mut crowd = Self::silent(node, count);
-        let greeting = hello();
-        for member in &mut crowd.members {
-            member.stream.write_all(&greeting).expect("the handshake fits in the socket buffer");
+        let mut swarm = Self::connect_raw(node, count);
+        let handshake = hello();
+        for member in &mut swarm.members {
+            member.stream.write_all(&handshake).expect("the handshake fits in the socket buffer");
         }
-        for member in &mut crowd.members {
+        for member in &mut swarm.members {
             let mut client = Client { stream: member.stream.try_clone().expect("a socket"), buf: BytesMut::new() };
-            client.stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-            assert!(matches!(client.answer(), Answer::Reply(_)), "handshake succeeds");
+            client.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+            assert!(matches!(client.read_response(), Response::Reply(_)), "handshake succeeds");
         }
-        crowd.members.iter().for_each(|m| m.stream.set_nonblocking(true).expect("a socket"));
-        crowd
+        swarm.members.iter().for_each(|m| m.stream.set_nonblocking(true).expect("a socket"));
+        swarm
     }
 
     /// Like `connect`, but without handshakes.
-    pub(crate) fn silent(node: &Node, count: usize) -> Self {
+    pub(crate) fn connect_raw(node: &Node, count: usize) -> Self {
         let one = |n: usize| {
             let stream = TcpStream::connect(node.core((n % usize::from(crate::node::CORES)) as u16)).expect("it listens");
             stream.set_nodelay(true).expect("a socket");
-            Member { stream, out: Bytes::new(), gone: false }
+            Member { stream, out: Bytes::new(), closed: false }
         };
         Self { members: (0..count).map(one).collect() }
     }
 
     /// Sets the data that each connection will send, by index.
-    pub(crate) fn give(&mut self, bytes: impl Fn(usize) -> Bytes) {
+    pub(crate) fn set_output(&mut self, bytes: impl Fn(usize) -> Bytes) {
         for (n, member) in self.members.iter_mut().enumerate() {
             member.stream.set_nonblocking(true).expect("a socket");
             member.out = bytes(n);
@@ -227,20 +227,20 @@ impl Crowd {
     pub(crate) fn push(&mut self, at_most: Duration) {
         let until = Instant::now() + at_most;
         let mut moved = Instant::now();
-        while self.members.iter().any(|m| !m.gone && !m.out.is_empty()) {
+        while self.members.iter().any(|m| !m.closed && !m.out.is_empty()) {
             let now = Instant::now();
             if now > until || now - moved > STUCK_AFTER {
                 return;
             }
             let mut any = false;
-            for member in self.members.iter_mut().filter(|m| !m.gone && !m.out.is_empty()) {
+            for member in self.members.iter_mut().filter(|m| !m.closed && !m.out.is_empty()) {
                 match member.stream.write(&member.out) {
                     Ok(n) => {
                         any |= n > 0;
                         member.out = member.out.slice(n..);
                     }
                     Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                    Err(_) => member.gone = true,
+                    Err(_) => member.closed = true,
                 }
             }
             if any {
@@ -252,30 +252,30 @@ impl Crowd {
     }
 
     /// Reads up to `bytes` from each connection and returns the total read.
-    pub(crate) fn sip(&mut self, bytes: usize) -> usize {
+    pub(crate) fn read_some(&mut self, bytes: usize) -> usize {
         let mut piece = vec![0; bytes];
         let mut all = 0;
-        for member in self.members.iter_mut().filter(|m| !m.gone) {
+        for member in self.members.iter_mut().filter(|m| !m.closed) {
             match member.stream.read(&mut piece) {
-                Ok(0) => member.gone = true,
+                Ok(0) => member.closed = true,
                 Ok(n) => all += n,
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                Err(_) => member.gone = true,
+                Err(_) => member.closed = true,
             }
         }
         all
     }
 
     /// Waits until the server has closed all of them.
-    pub(crate) fn await_end(&mut self) {
+    pub(crate) fn wait_until_closed(&mut self) {
         eventually("the server closes them", || {
-            self.sip(64 << 10);
-            self.members.iter().all(|m| m.gone)
+            self.read_some(64 << 10);
+            self.members.iter().all(|m| m.closed)
         });
     }
 
     /// Returns the number of connections not known to be closed.
     pub(crate) fn alive(&self) -> usize {
-        self.members.iter().filter(|m| !m.gone).count()
+        self.members.iter().filter(|m| !m.closed).count()
     }
 }

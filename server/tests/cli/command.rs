@@ -7,13 +7,13 @@ use std::{
 
 /// Exit code and output of a command.
 #[derive(Debug)]
-pub(crate) struct Did {
+pub(crate) struct CommandOutput {
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Did {
+impl CommandOutput {
     /// The lines of standard output as JSON.
     pub(crate) fn json(&self) -> Vec<serde_json::Value> {
         let parse = |line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
@@ -37,12 +37,12 @@ pub(crate) fn millpond(args: &[&str]) -> Command {
 }
 
 /// Runs the command to completion.
-pub(crate) fn run(args: &[&str]) -> Did {
+pub(crate) fn run(args: &[&str]) -> CommandOutput {
     run_with(args, b"")
 }
 
 /// Runs the command to completion with `input` as standard input.
-pub(crate) fn run_with(args: &[&str], input: &[u8]) -> Did {
+pub(crate) fn run_with(args: &[&str], input: &[u8]) -> CommandOutput {
     let mut command = millpond(args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary was built for this test");
@@ -54,7 +54,7 @@ pub(crate) fn run_with(args: &[&str], input: &[u8]) -> Did {
     });
     let output = child.wait_with_output().expect("it ends");
     feeder.join().expect("it only writes");
-    Did {
+    CommandOutput {
         code: output.status.code().expect("not killed by a signal"),
         out: String::from_utf8(output.stdout).expect("text"),
         err: String::from_utf8(output.stderr).expect("text"),

@@ -1,7 +1,7 @@
 //! Every command against a real server.
 
 use super::{
-    command::{Did, millpond, run, run_with},
+    command::{CommandOutput, millpond, run, run_with},
     node::Node,
 };
 use serde_json::{Value, json};
@@ -13,14 +13,14 @@ use std::{
 };
 
 /// Runs commands against one server.
-struct At(String);
+struct Cli(String);
 
-impl At {
-    fn run(&self, args: &[&str]) -> Did {
+impl Cli {
+    fn run(&self, args: &[&str]) -> CommandOutput {
         self.run_with(args, "")
     }
 
-    fn run_with(&self, args: &[&str], input: &str) -> Did {
+    fn run_with(&self, args: &[&str], input: &str) -> CommandOutput {
         run_with(&[args, &["--server", &self.0]].concat(), input.as_bytes())
     }
 
@@ -30,8 +30,8 @@ impl At {
     }
 }
 
-fn at(node: &Node) -> At {
-    At(node.address())
+fn at(node: &Node) -> Cli {
+    Cli(node.address())
 }
 
 fn fields<'a>(values: &'a [Value], name: &str) -> Vec<&'a Value> {
@@ -48,11 +48,11 @@ fn topics_are_created_described_altered_and_deleted() {
     assert!(again.err.contains("orders") && again.err.contains("exists"), "{}", again.err);
     at.run(&["topic", "create", "orders", "--partitions", "3", "--if-not-exists"]).ok();
     assert_eq!(fields(&at.json(&["topic", "list"]), "topic"), [&json!("orders")]);
-    let told = at.run(&["topic", "describe", "orders"]).ok().out;
-    assert!(told.contains("orders") && told.contains("retention.ms"), "{told}");
+    let printed = at.run(&["topic", "describe", "orders"]).ok().out;
+    assert!(printed.contains("orders") && printed.contains("retention.ms"), "{printed}");
     at.run(&["topic", "alter", "orders", "--set", "retention.ms=7200000"]).ok();
-    let told = serde_json::to_string(&at.json(&["topic", "describe", "orders"])).expect("JSON");
-    assert!(told.contains("7200000"), "{told}");
+    let printed = serde_json::to_string(&at.json(&["topic", "describe", "orders"])).expect("JSON");
+    assert!(printed.contains("7200000"), "{printed}");
     let wrong = at.run(&["topic", "alter", "orders", "--set", "retention.ms=soon"]);
     assert_eq!(wrong.code, 1, "{wrong:?}");
     assert!(wrong.err.contains("retention.ms"), "{}", wrong.err);
@@ -68,8 +68,8 @@ fn produced_lines_are_consumed() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["topic", "create", "lines"]).ok();
-    let told = at.run_with(&["produce", "lines"], "one\ntwo\n\nfour").ok();
-    assert!(told.out.is_empty() && told.err.contains("4 records"), "{told:?}");
+    let printed = at.run_with(&["produce", "lines"], "one\ntwo\n\nfour").ok();
+    assert!(printed.out.is_empty() && printed.err.contains("4 records"), "{printed:?}");
     assert_eq!(at.run(&["consume", "lines", "--from-beginning", "--until-end"]).ok().out, "one\ntwo\n\nfour\n");
     assert_eq!(at.run(&["consume", "lines", "--from", "1", "-n", "2"]).ok().out, "two\n\n");
     assert_eq!(at.run(&["consume", "lines", "--until-end"]).ok().out, "", "it begins at the end");
@@ -181,11 +181,11 @@ fn range_is_replayed_into_a_file_and_into_a_topic() {
     at.run_with(&["produce", "from"], &(lines.join("\n") + "\n")).ok();
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("out").display().to_string();
-    let told = at.run(&["replay", "from", "--from", "100", "--to", "900", "--output", &path]).ok();
-    assert!(told.err.contains("800 records"), "{told:?}");
+    let printed = at.run(&["replay", "from", "--from", "100", "--to", "900", "--output", &path]).ok();
+    assert!(printed.err.contains("800 records"), "{printed:?}");
     assert!(fs::read_to_string(&path).expect("written") == lines[100..900].join("\n") + "\n", "wrong range");
-    let told = at.json(&["replay", "from", "--into", "into", "--rate", "100000/s"]);
-    assert_eq!(told[0]["records"], 1_000);
+    let printed = at.json(&["replay", "from", "--into", "into", "--rate", "100000/s"]);
+    assert_eq!(printed[0]["records"], 1_000);
     assert!(at.run(&["replay", "into"]).ok().out == lines.join("\n") + "\n", "other records");
 }
 
@@ -195,8 +195,8 @@ fn replay_creates_its_target_like_the_source() {
     let at = at(&node);
     at.run(&["topic", "create", "from", "--partitions", "3", "--set", "retention.ms=-1"]).ok();
     at.run_with(&["produce", "from", "-K", ":"], "a:1\nb:2\nc:3\n").ok();
-    let did = at.run(&["replay", "from", "--into", "new"]).ok();
-    assert!(did.err.contains("created topic new"), "{did:?}");
+    let result = at.run(&["replay", "from", "--into", "new"]).ok();
+    assert!(result.err.contains("created topic new"), "{result:?}");
     let topics = at.json(&["topic", "list"]);
     assert_eq!(fields(&topics, "topic"), ["from", "new"]);
     for topic in &topics {
@@ -222,8 +222,8 @@ fn group_offsets_are_committed_and_can_be_reset() {
     assert_eq!(rest, "4\n");
     let groups = at.json(&["group", "list"]);
     assert_eq!(fields(&groups, "group"), [&json!("g")]);
-    let told = at.run(&["group", "describe", "g"]).ok().out;
-    assert!(told.contains("work"), "{told}");
+    let printed = at.run(&["group", "describe", "g"]).ok().out;
+    assert!(printed.contains("work"), "{printed}");
     at.run(&["group", "seek", "g", "work", "--to", "1"]).ok();
     let again = at.run(&["consume", "work", "--group", "g", "--until-end"]).ok().out;
     assert_eq!(again, "2\n3\n4\n");
@@ -252,8 +252,8 @@ fn group_reset_accepts_kafka_style_options() {
     at.run_with(&["produce", "work", "--partition", "0"], "1\n2\n3\n4\n").ok();
     at.run_with(&["produce", "work", "--partition", "1"], "5\n6\n").ok();
     let reset = |args: &[&str]| -> Vec<(Value, Value)> {
-        let did = &at.json(&[&["group", "reset", "g"], args].concat())[0];
-        let positions = did["positions"].as_array().expect("a list");
+        let result = &at.json(&[&["group", "reset", "g"], args].concat())[0];
+        let positions = result["positions"].as_array().expect("a list");
         positions.iter().map(|p| (p["before"].clone(), p["offset"].clone())).collect()
     };
     let moved = |offsets: &[(Option<u64>, u64)]| offsets.iter().map(|(b, a)| (json!(b), json!(a))).collect::<Vec<_>>();
@@ -263,8 +263,8 @@ fn group_reset_accepts_kafka_style_options() {
     assert_eq!(reset(&["work:0", "--shift-by", "-3"]), moved(&[(Some(4), 1)]));
     assert_eq!(reset(&["work", "--to-offset", "1"]), moved(&[(Some(1), 1), (Some(2), 1)]));
     assert_eq!(reset(&["work", "--to-datetime", "2013-01-01T00:00:00.000"]), moved(&[(Some(1), 0), (Some(1), 0)]));
-    let told = at.run(&["group", "reset", "g", "work", "--to", "end"]).ok().out;
-    assert!(told.contains("BEFORE") && told.contains("group g moved in 2 partitions"), "{told}");
+    let printed = at.run(&["group", "reset", "g", "work", "--to", "end"]).ok().out;
+    assert!(printed.contains("BEFORE") && printed.contains("group g moved in 2 partitions"), "{printed}");
     let missing = at.run(&["group", "reset", "new", "work", "--shift-by", "1"]);
     assert!(missing.code == 1 && missing.err.contains("no committed offset"), "{missing:?}");
     assert_eq!(at.run(&["group", "reset", "g", "work:7", "--to", "end"]).code, 1);
@@ -275,8 +275,8 @@ fn quotas_are_set_and_shown() {
     let node = Node::start();
     let at = at(&node);
     at.run(&["quota", "set", "greedy", "--produce", "1MB"]).ok();
-    let told = serde_json::to_string(&at.json(&["quota", "list"])).expect("JSON");
-    assert!(told.contains("greedy") && told.contains("1000000"), "{told}");
+    let printed = serde_json::to_string(&at.json(&["quota", "list"])).expect("JSON");
+    assert!(printed.contains("greedy") && printed.contains("1000000"), "{printed}");
     at.run(&["quota", "set", "--user", "ann", "--fetch", "2MB"]).ok();
     at.run(&["quota", "set", "greedy", "--all-users", "--produce", "3MB"]).ok();
     let quota = |user: Option<&str>, client: Option<&str>, produce: u64, fetch: u64| json!({ "user": user, "client_id": client, "produce_bytes_per_s": produce, "fetch_bytes_per_s": fetch });
@@ -290,10 +290,10 @@ fn quotas_are_set_and_shown() {
 #[test]
 fn users_are_created_listed_and_deleted() {
     let mut node = Node::start();
-    let told = |node: &Node| at(node).json(&["user", "list"]);
+    let printed = |node: &Node| at(node).json(&["user", "list"]);
     at(&node).run_with(&["user", "create", "ann", "--mechanism", "scram-sha-256", "--iterations", "4096"], "first secret\n").ok();
     let kept = |mechanism: &str, iterations: u32| json!({ "mechanism": mechanism, "iterations": iterations });
-    assert_eq!(told(&node), [json!({ "user": "ann", "credentials": [kept("SCRAM-SHA-256", 4096)] })]);
+    assert_eq!(printed(&node), [json!({ "user": "ann", "credentials": [kept("SCRAM-SHA-256", 4096)] })]);
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(file.path(), "another secret\nwhatever follows").expect("it is written");
     let path = file.path().display().to_string();
@@ -302,11 +302,11 @@ fn users_are_created_listed_and_deleted() {
     node.kill();
     node.serve();
     let both = [kept("SCRAM-SHA-256", 15_000), kept("SCRAM-SHA-512", 15_000)];
-    assert_eq!(told(&node), ["ann", "bob"].map(|user| json!({ "user": user, "credentials": both })));
+    assert_eq!(printed(&node), ["ann", "bob"].map(|user| json!({ "user": user, "credentials": both })));
     at(&node).run(&["user", "delete", "ann"]).ok();
     let again = at(&node).run(&["user", "delete", "ann"]);
     assert!(again.code == 1 && again.err.contains("no user ann"), "{again:?}");
-    assert_eq!(fields(&told(&node), "user"), [&json!("bob")]);
+    assert_eq!(fields(&printed(&node), "user"), [&json!("bob")]);
     let empty = at(&node).run_with(&["user", "create", "eve"], "\n");
     assert!(empty.code == 1 && empty.err.contains("from 1 to 1024"), "{empty:?}");
 }
@@ -319,15 +319,15 @@ fn inspect_describes_files_and_detects_corruption() {
     at.run_with(&["produce", "kept"], "something\n").ok();
     node.kill();
     let data = node.data().display().to_string();
-    let told = run(&["inspect", &data]).ok().out;
-    assert!(told.contains("journal file 1") && told.contains("of cluster"), "{told}");
+    let printed = run(&["inspect", &data]).ok().out;
+    assert!(printed.contains("journal file 1") && printed.contains("of cluster"), "{printed}");
     let journal = node.data().join("core-00/journal/00000001.jnl");
     let mut bytes = fs::read(&journal).expect("a journal");
     bytes[20] ^= 1;
     let broken = node.data().join("broken");
     fs::write(&broken, &bytes).expect("written");
-    let did = run(&["inspect", "--json", &broken.display().to_string()]);
-    assert_eq!((did.code, &did.json()[0]["damaged"]), (1, &json!(true)));
+    let result = run(&["inspect", "--json", &broken.display().to_string()]);
+    assert_eq!((result.code, &result.json()[0]["damaged"]), (1, &json!(true)));
 }
 
 /// Cores share a port, so a second server could also bind it and receive some of the clients.
@@ -350,9 +350,9 @@ fn second_server_cannot_bind_a_port_in_use() {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        let did = other.wait_with_output().expect("it has ended");
-        let said = String::from_utf8_lossy(&did.stderr);
-        assert!(!did.status.success() && said.contains("cannot listen") && said.contains("--listen"), "{listen}: {said}");
+        let result = other.wait_with_output().expect("it has ended");
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        assert!(!result.status.success() && stderr.contains("cannot listen") && stderr.contains("--listen"), "{listen}: {stderr}");
     }
 }
 
@@ -363,16 +363,16 @@ fn full_disk_is_reported_at_once() {
     at(&node).run(&["topic", "create", "t"]).ok();
     assert!(at(&node).run(&["cluster", "health"]).ok().out.starts_with("healthy: 1 node(s)"));
     node.kill();
-    node.more = vec!["--disk-reserve".into(), "1000TiB".into()];
+    node.extra_args = vec!["--disk-reserve".into(), "1000TiB".into()];
     node.serve();
     let began = Instant::now();
     let health = at(&node).run(&["cluster", "health", "--wait", "60s"]);
     assert!(health.code == 1 && health.err.contains("the disk of node 1 is full, and it refuses writes"), "{health:?}");
     // Writes to preallocated files may succeed until the server has checked the free space.
     let refused = loop {
-        let did = at(&node).run_with(&["produce", "t"], "more\n");
-        if did.code != 0 {
-            break did;
+        let result = at(&node).run_with(&["produce", "t"], "more\n");
+        if result.code != 0 {
+            break result;
         }
     };
     assert!(refused.code == 1 && refused.err.contains("is full:"), "{refused:?}");

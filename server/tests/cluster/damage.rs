@@ -1,6 +1,6 @@
 //! Disk corruption: a bit flip in one node's segments loses no data, and the replica is rebuilt from the others.
 
-use crate::{client, cluster, everywhere, exactly, node::Node, numbers, topic, until, whole};
+use crate::{client, cluster, wait_fully_replicated, assert_each_once, node::Node, numbers, topic, until, wait_healthy};
 use millpond_client::{Client, NewTopic, Producer, ProducerRecord, messages::NodeChange};
 use std::{
     fs::File,
@@ -12,12 +12,12 @@ use std::{
 fn segments(data: &Path) -> Vec<PathBuf> {
     let below = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("read").path()).collect::<Vec<_>>();
     let is_of_client = |dir: &Path| dir.file_name().and_then(|name| name.to_str()?.split('.').next()?.parse::<u64>().ok()) > Some(15);
-    let groups = below(data).into_iter().flat_map(|home| below(&home.join("groups"))).filter(|dir| is_of_client(dir));
+    let groups = below(data).into_iter().flat_map(|log_dir| below(&log_dir.join("groups"))).filter(|dir| is_of_client(dir));
     groups.flat_map(|group| below(&group)).filter(|file| file.extension().is_some_and(|e| e == "seg")).collect()
 }
 
 /// Flips one bit in each file at byte `at`, counted from the end if negative.
-fn spoil(files: &[PathBuf], at: i64) {
+fn corrupt(files: &[PathBuf], at: i64) {
     for path in files {
         let file = File::options().read(true).write(true).open(path).expect("there");
         let len = file.metadata().expect("known").len();
@@ -39,12 +39,12 @@ async fn fill(producer: &Producer, numbers: std::ops::Range<u64>) {
 }
 
 /// Waits until the node's log contains `what`.
-async fn says(node: &Node, what: &str) {
-    until(what, || async { if node.said().contains(what) { Ok(()) } else { Err(node.said()) } }).await;
+async fn wait_for_log(node: &Node, what: &str) {
+    until(what, || async { if node.log_output().contains(what) { Ok(()) } else { Err(node.log_output()) } }).await;
 }
 
 /// Waits until all nodes report the same leaders, including a former leader whose replicas were rebuilt under leaders it did not know.
-async fn agree(nodes: &[Node]) {
+async fn wait_for_same_leaders(nodes: &[Node]) {
     until("all name the same leaders", || async {
         let mut named = Vec::new();
         for node in nodes {
@@ -65,7 +65,7 @@ async fn read_from(client: &Client, node: u64, count: u64) {
         if leaders.iter().all(|leader| *leader == node) { Ok(()) } else { Err(format!("{leaders:?}")) }
     })
     .await;
-    exactly(numbers(client, "t").await, count);
+    assert_each_once(numbers(client, "t").await, count);
     for other in (1..=3).filter(|other| *other != node) {
         client.admin().alter_node(other, NodeChange::Return).await.expect("known");
     }
@@ -76,7 +76,7 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(2).set("segment.bytes", "1048576")).await.expect("created");
-    everywhere(&client, 3).await;
+    wait_fully_replicated(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
     let count = 60_000;
     fill(&producer, 0..count).await;
@@ -88,17 +88,17 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
 
     // Corrupt segment footers are detected at startup.
     nodes[1].kill();
-    spoil(&segments(&nodes[1].data()), -8);
+    corrupt(&segments(&nodes[1].data()), -8);
     nodes[1].serve();
-    says(&nodes[1], "is dropped, and made anew").await;
+    wait_for_log(&nodes[1], "dropping broken replica").await;
     fill(&producer, count..count + 1_000).await;
-    everywhere(&client, 3).await;
+    wait_fully_replicated(&client, 3).await;
     read_from(&client, 2, count + 1_000).await;
 
     // Corrupt data is detected by a read, which another node then serves. Restart first to empty the caches.
     nodes[0].stop();
     nodes[0].serve();
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     for other in [2, 3] {
         client.admin().alter_node(other, NodeChange::Drain).await.expect("known");
     }
@@ -110,13 +110,13 @@ async fn corrupt_replicas_are_rebuilt_from_the_others() {
     for other in [2, 3] {
         client.admin().alter_node(other, NodeChange::Return).await.expect("known");
     }
-    spoil(&segments(&nodes[0].data()), 20_000);
-    exactly(numbers(&client, "t").await, count + 1_000);
-    says(&nodes[0], "is dropped, and made anew").await;
+    corrupt(&segments(&nodes[0].data()), 20_000);
+    assert_each_once(numbers(&client, "t").await, count + 1_000);
+    wait_for_log(&nodes[0], "dropping broken replica").await;
     fill(&producer, count + 1_000..count + 2_000).await;
     producer.close().await.expect("delivered");
-    everywhere(&client, 3).await;
-    agree(&nodes).await;
+    wait_fully_replicated(&client, 3).await;
+    wait_for_same_leaders(&nodes).await;
     read_from(&client, 1, count + 2_000).await;
     // No node had to exit for the repair.
     assert!(nodes.iter_mut().all(|node| node.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))));

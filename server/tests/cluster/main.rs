@@ -18,8 +18,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn cluster(nodes: usize) -> Vec<Node> {
     let mut all = vec![Node::start()];
@@ -37,32 +37,32 @@ async fn client(nodes: &[Node]) -> Client {
 }
 
 /// Polls `check` until it succeeds. Panics on timeout.
-async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut look: impl FnMut() -> F) -> T {
-    let end = Instant::now() + PATIENCE;
+async fn until<T, F: Future<Output = Result<T, String>>>(what: &str, mut check: impl FnMut() -> F) -> T {
+    let end = Instant::now() + TIMEOUT;
     loop {
-        match look().await {
+        match check().await {
             Ok(found) => return found,
             Err(why) => assert!(Instant::now() < end, "{what}: timed out: {why}"),
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until all nodes are up and every partition has a leader and all its replicas.
-async fn whole(client: &Client, nodes: usize) -> DescribeClusterReply {
+async fn wait_healthy(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("the cluster is healthy", || async {
-        let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let well = is.nodes.len() == nodes && is.nodes.iter().all(|n| n.up) && is.leaderless.is_empty() && is.under_replicated.is_empty();
-        if well { Ok(is) } else { Err(format!("{is:?}")) }
+        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
+        let ok = state.nodes.len() == nodes && state.nodes.iter().all(|n| n.up) && state.leaderless.is_empty() && state.under_replicated.is_empty();
+        if ok { Ok(state) } else { Err(format!("{state:?}")) }
     })
     .await
 }
 
 /// Waits until the cluster is healthy and every node has a replica of every partition.
-async fn everywhere(client: &Client, nodes: usize) -> DescribeClusterReply {
+async fn wait_fully_replicated(client: &Client, nodes: usize) -> DescribeClusterReply {
     until("every node has a replica of everything", || async {
-        let is = whole(client, nodes).await;
-        if is.nodes.iter().all(|n| n.replicas == is.partitions) { Ok(is) } else { Err(format!("{is:?}")) }
+        let state = wait_healthy(client, nodes).await;
+        if state.nodes.iter().all(|n| n.replicas == state.partitions) { Ok(state) } else { Err(format!("{state:?}")) }
     })
     .await
 }
@@ -94,7 +94,7 @@ async fn send(producer: &Producer, name: &str, numbers: impl Iterator<Item = u64
 }
 
 /// Asserts that `found` contains each of `0..count` exactly once.
-fn exactly(mut found: Vec<u64>, count: u64) {
+fn assert_each_once(mut found: Vec<u64>, count: u64) {
     found.sort_unstable();
     assert_eq!(found.len() as u64, count, "records are missing or duplicated");
     assert!(found.iter().copied().eq(0..count), "unexpected records");
@@ -119,10 +119,10 @@ async fn any_node_serves_as_bootstrap_for_the_cluster() {
     assert_eq!(all_leaders.len(), 3, "leaders are spread: {all_leaders:?}");
     let last = client(&nodes[2..]).await;
     for name in ["t0", "t1", "t2"] {
-        exactly(numbers(&last, name).await, 2_000);
+        assert_each_once(numbers(&last, name).await, 2_000);
     }
     // Internal topics are replicated by now.
-    assert!(everywhere(&last, 3).await.partitions >= 13);
+    assert!(wait_fully_replicated(&last, 3).await.partitions >= 13);
     // All nodes return the same committed offsets.
     let first = client(&nodes[..1]).await;
     let mut consumer: Consumer =
@@ -133,8 +133,8 @@ async fn any_node_serves_as_bootstrap_for_the_cluster() {
     consumer.commit().await.expect("kept");
     consumer.close().await.expect("left");
     let positions = |client: Client| async move {
-        let is = client.admin().describe_group("g").await.expect("it is there");
-        is.positions.iter().filter_map(|p| p.position.as_ref()).map(|p| p.offset).sum::<u64>()
+        let state = client.admin().describe_group("g").await.expect("it is there");
+        state.offsets.iter().filter_map(|p| p.position.as_ref()).map(|p| p.offset).sum::<u64>()
     };
     assert_eq!((positions(first).await, positions(last.clone()).await), (500, 500));
     assert_eq!(last.admin().list_groups().await.expect("listed").len(), 1);
@@ -148,7 +148,7 @@ async fn killing_nodes_loses_and_duplicates_no_records() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     let producer = client.producer().batch_bytes(2 * 1024).build().await.expect("built");
     let mut sent = 0;
     for turn in 0..6 {
@@ -159,10 +159,10 @@ async fn killing_nodes_loses_and_duplicates_no_records() {
         sent += 3_000;
         producer.flush().await.expect("two of three are enough");
         nodes[turn % 3].serve();
-        whole(&client, 3).await;
+        wait_healthy(&client, 3).await;
     }
     producer.close().await.expect("delivered");
-    exactly(numbers(&client, "t").await, sent);
+    assert_each_once(numbers(&client, "t").await, sent);
 }
 
 /// Kills all nodes at once, as in a power failure.
@@ -177,22 +177,22 @@ async fn cluster_recovers_after_all_nodes_crash() {
     nodes.iter_mut().for_each(Node::kill);
     // Start the nodes concurrently, because each waits for the others.
     std::thread::scope(|all| nodes.iter_mut().for_each(|node| drop(all.spawn(|| node.serve()))));
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     send(&producer, "t", 5_000..6_000).await;
     producer.close().await.expect("delivered");
-    exactly(numbers(&client, "t").await, 6_000);
+    assert_each_once(numbers(&client, "t").await, 6_000);
 }
 
 /// A single node is joined by three others and then leaves, without data loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_grows_into_a_cluster_and_leaves_it() {
     let mut nodes = vec![Node::start()];
-    let alone = client(&nodes).await;
-    alone.admin().create_topic(NewTopic::new("t").partitions(4)).await.expect("created");
-    let producer = alone.producer().build().await.expect("built");
+    let single = client(&nodes).await;
+    single.admin().create_topic(NewTopic::new("t").partitions(4)).await.expect("created");
+    let producer = single.producer().build().await.expect("built");
     send(&producer, "t", 0..4_000).await;
     producer.close().await.expect("delivered");
-    assert!(topic(&alone, "t").await.0.partitions.iter().all(|p| p.replicas.is_empty()), "partitions are unreplicated");
+    assert!(topic(&single, "t").await.0.partitions.iter().all(|p| p.replicas.is_empty()), "partitions are unreplicated");
     for _ in 0..3 {
         let next = Node::join(&nodes[0]);
         nodes.push(next);
@@ -201,37 +201,37 @@ async fn a_node_grows_into_a_cluster_and_leaves_it() {
     let producer = client.producer().build().await.expect("built");
     client.admin().replicate_topic("t", 3).await.expect("there are four nodes");
     send(&producer, "t", 4_000..8_000).await;
-    whole(&client, 4).await;
+    wait_healthy(&client, 4).await;
     assert!(topic(&client, "t").await.0.partitions.iter().all(|p| p.replicas.len() == 3));
     // Decommission the bootstrap node.
     client.admin().alter_node(1, NodeChange::Leave).await.expect("there are three others");
     send(&producer, "t", 8_000..12_000).await;
     until("its replicas go elsewhere", || async {
-        let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let first = is.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == 1)).ok_or("it is there")?;
-        if first.replicas == 0 { Ok(()) } else { Err(format!("{is:?}")) }
+        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
+        let first = state.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == 1)).ok_or("it is there")?;
+        if first.replicas == 0 { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
     client.admin().alter_node(1, NodeChange::Remove).await.expect("it has nothing any more");
     nodes[0].kill();
-    let is = whole(&client, 3).await;
-    assert!(is.nodes.iter().all(|n| n.replicas == is.partitions), "{is:?}");
+    let state = wait_healthy(&client, 3).await;
+    assert!(state.nodes.iter().all(|n| n.replicas == state.partitions), "{state:?}");
     send(&producer, "t", 12_000..13_000).await;
     producer.close().await.expect("delivered");
-    exactly(numbers(&client, "t").await, 13_000);
+    assert_each_once(numbers(&client, "t").await, 13_000);
 }
 
 /// New replicas receive a snapshot if the log start offset has advanced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_replicas_catch_up_from_a_trimmed_log() {
     let mut nodes = vec![Node::start()];
-    let alone = client(&nodes).await;
-    alone.admin().create_topic(NewTopic::new("t").partitions(2)).await.expect("created");
-    let producer = alone.producer().batch_bytes(4 * 1024).build().await.expect("built");
+    let single = client(&nodes).await;
+    single.admin().create_topic(NewTopic::new("t").partitions(2)).await.expect("created");
+    let producer = single.producer().batch_bytes(4 * 1024).build().await.expect("built");
     send(&producer, "t", 0..20_000).await;
     producer.close().await.expect("delivered");
     for partition in 0..2 {
-        alone.admin().delete_records("t", partition, 6_000).await.expect("deleted");
+        single.admin().delete_records("t", partition, 6_000).await.expect("deleted");
     }
     let read = |client: Client| async move {
         let mut replay = client.replay("t").records().await.expect("begun");
@@ -242,7 +242,7 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
         }
         all
     };
-    let before = read(alone.clone()).await;
+    let before = read(single.clone()).await;
     assert!(before.len() < 20_000 && before.iter().all(|(_, offset, _)| *offset >= 6_000));
     for _ in 0..2 {
         let next = Node::join(&nodes[0]);
@@ -251,8 +251,8 @@ async fn new_replicas_catch_up_from_a_trimmed_log() {
     let client = client(&nodes).await;
     client.admin().replicate_topic("t", 3).await.expect("there are three nodes");
     until("every node has a replica of everything", || async {
-        let is = whole(&client, 3).await;
-        if is.nodes.iter().all(|n| n.replicas == is.partitions) { Ok(()) } else { Err(format!("{is:?}")) }
+        let state = wait_healthy(&client, 3).await;
+        if state.nodes.iter().all(|n| n.replicas == state.partitions) { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
     nodes[0].kill();
@@ -265,16 +265,16 @@ async fn rolling_restart_is_transparent_to_clients() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
     let mut sent = 0;
     for (n, node) in nodes.iter_mut().enumerate() {
         let id = n as u64 + 1;
         client.admin().alter_node(id, NodeChange::Drain).await.expect("there are two others");
         until("it leads nothing", || async {
-            let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-            let leads = is.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id)).map(|n| n.leads_with_others);
-            if leads == Some(0) { Ok(()) } else { Err(format!("{is:?}")) }
+            let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
+            let leads = state.nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == id)).map(|n| n.leads_with_others);
+            if leads == Some(0) { Ok(()) } else { Err(format!("{state:?}")) }
         })
         .await;
         until("metadata shows the new leaders", || async {
@@ -288,11 +288,11 @@ async fn rolling_restart_is_transparent_to_clients() {
         producer.flush().await.expect("delivered");
         node.serve();
         sent += 2_000;
-        let is = whole(&client, 3).await;
-        assert!(is.nodes.iter().all(|n| n.node.as_ref().is_some_and(|n| n.state == "in")), "a restart clears the drained state: {is:?}");
+        let state = wait_healthy(&client, 3).await;
+        assert!(state.nodes.iter().all(|n| n.node.as_ref().is_some_and(|n| n.state == "in")), "a restart clears the drained state: {state:?}");
     }
     producer.close().await.expect("delivered");
-    exactly(numbers(&client, "t").await, sent);
+    assert_each_once(numbers(&client, "t").await, sent);
 }
 
 /// A long catalog log reaches a new node in several messages. The node is not in its own catalog until the last one.
@@ -307,8 +307,8 @@ async fn a_node_joins_a_cluster_with_a_long_history() {
     }
     nodes.push(Node::join(&nodes[0]));
     let last = nodes.last().expect("four");
-    assert!(!last.said().contains("taken out") && !last.said().contains("does not know what its cluster knows"), "{}", last.said());
-    whole(&client, 4).await;
+    assert!(!last.log_output().contains("removed from its cluster") && !last.log_output().contains("has not caught up on cluster metadata"), "{}", last.log_output());
+    wait_healthy(&client, 4).await;
 }
 
 /// A node loses its disk. Starting a replacement node is enough to take over its replicas.
@@ -317,14 +317,14 @@ async fn a_lost_disk_is_replaced_by_one_command() {
     let mut nodes = cluster(3);
     let client = client(&nodes).await;
     client.admin().create_topic(NewTopic::new("t").partitions(6)).await.expect("created");
-    everywhere(&client, 3).await;
+    wait_fully_replicated(&client, 3).await;
     let producer = client.producer().build().await.expect("built");
     send(&producer, "t", 0..5_000).await;
     let mut new = Node::replacing(&nodes[0], 2);
     new.launch();
     until("one that is up is not replaced", || async {
-        let said = new.said();
-        if said.contains("node 2 is up") { Ok(()) } else { Err(said) }
+        let output = new.log_output();
+        if output.contains("node 2 is up") { Ok(()) } else { Err(output) }
     })
     .await;
     nodes[1].kill();
@@ -335,15 +335,15 @@ async fn a_lost_disk_is_replaced_by_one_command() {
     nodes[1] = new;
     send(&producer, "t", 10_000..15_000).await;
     until("the replaced node is removed", || async {
-        let is = whole(&client, 3).await;
-        let ids: Vec<u64> = is.nodes.iter().filter_map(|n| Some(n.node.as_ref()?.node_id)).collect();
+        let state = wait_healthy(&client, 3).await;
+        let ids: Vec<u64> = state.nodes.iter().filter_map(|n| Some(n.node.as_ref()?.node_id)).collect();
         if ids == [1, 3, 4] { Ok(()) } else { Err(format!("{ids:?}")) }
     })
     .await;
     // It has what the lost one had.
-    everywhere(&client, 3).await;
+    wait_fully_replicated(&client, 3).await;
     producer.close().await.expect("delivered");
-    exactly(numbers(&client, "t").await, 15_000);
+    assert_each_once(numbers(&client, "t").await, 15_000);
 }
 
 /// A node that is still waiting to join shuts down cleanly.
@@ -355,12 +355,12 @@ async fn node_waiting_to_join_stops_on_request() {
     let mut node = Node::new(Some(gone.address()), None);
     node.launch();
     until("it waits", || async {
-        let said = node.said();
-        if said.contains("has not taken us in yet") { Ok(()) } else { Err(said) }
+        let output = node.log_output();
+        if output.contains("join request failed") { Ok(()) } else { Err(output) }
     })
     .await;
     node.stop();
-    assert!(!node.said().contains("panicked"), "{}", node.said());
+    assert!(!node.log_output().contains("panicked"), "{}", node.log_output());
 }
 
 /// Unknown and removed nodes are rejected.
@@ -368,11 +368,11 @@ async fn node_waiting_to_join_stops_on_request() {
 async fn unknown_and_removed_nodes_are_rejected() {
     let mut nodes = cluster(2);
     let client = client(&nodes).await;
-    whole(&client, 2).await;
+    wait_healthy(&client, 2).await;
     client.admin().alter_node(9, NodeChange::Drain).await.expect_err("there is no such node");
     until("both have replicas", || async {
-        let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        if is.nodes.iter().all(|n| n.replicas > 0) { Ok(()) } else { Err(format!("{is:?}")) }
+        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
+        if state.nodes.iter().all(|n| n.replicas > 0) { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
     let refused = client.admin().alter_node(2, NodeChange::Remove).await.expect_err("it has replicas");
@@ -383,8 +383,8 @@ async fn unknown_and_removed_nodes_are_rejected() {
     gone.kill();
     gone.launch();
     until("the node logs that it was removed", || async {
-        let said = gone.said();
-        if said.contains("taken out of its cluster") { Ok(()) } else { Err(said) }
+        let output = gone.log_output();
+        if output.contains("removed from its cluster") { Ok(()) } else { Err(output) }
     })
     .await;
 }
@@ -394,36 +394,36 @@ async fn unknown_and_removed_nodes_are_rejected() {
 async fn stale_disk_is_rejected() {
     let mut nodes = cluster(3);
     let client = client(&nodes[..1]).await;
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     let node = &mut nodes[2];
     let (data, old, new) = (node.data(), node.data().with_extension("old"), node.data().with_extension("new"));
     node.stop();
     let copied = std::process::Command::new("cp").arg("-r").args([&data, &old]).status();
     assert!(copied.expect("cp is there").success());
     node.serve();
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     node.stop();
     let refused = |node: &mut Node, why: &'static str| {
         node.launch();
         let status = node.child.take().expect("it was started").wait().expect("it ends by itself");
-        assert!(!status.success() && node.said().contains(why), "{status}: {}", node.said());
+        assert!(!status.success() && node.log_output().contains(why), "{status}: {}", node.log_output());
     };
     // Both disks are started once after the copy, so they reach the same generation number but differ.
     std::fs::rename(&data, &new).expect("renamed");
     std::fs::rename(&old, &data).expect("renamed");
-    refused(node, "older than what its cluster knows");
+    refused(node, "older than the cluster expects");
     // The node's own catalog records a newer generation than its disk.
     std::fs::remove_dir_all(&data).expect("removed");
     std::fs::rename(&new, &data).expect("renamed");
     let age = std::fs::read(data.join("age")).expect("there");
     std::fs::remove_file(data.join("age")).expect("removed");
-    refused(node, "older than what its cluster knows");
+    refused(node, "older than the cluster expects");
     std::fs::write(data.join("age"), age).expect("written");
     node.serve();
-    whole(&client, 3).await;
+    wait_healthy(&client, 3).await;
     node.stop();
-    for home in std::fs::read_dir(&data).expect("there").map(|entry| entry.expect("read").path()).filter(|path| path.is_dir()) {
-        std::fs::remove_dir_all(home).expect("removed");
+    for log_dir in std::fs::read_dir(&data).expect("there").map(|entry| entry.expect("read").path()).filter(|path| path.is_dir()) {
+        std::fs::remove_dir_all(log_dir).expect("removed");
     }
     refused(node, "its journals are gone");
 }
@@ -431,30 +431,30 @@ async fn stale_disk_is_rejected() {
 /// A client with a rack reads history from replicas in that rack, and falls back to the leaders when they fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_read_from_the_own_rack() {
-    let mut nodes = vec![Node::standing("a", None)];
+    let mut nodes = vec![Node::start_in_rack("a", None)];
     for rack in ["b", "c"] {
         let seed = nodes[0].address();
-        nodes.push(Node::standing(rack, Some(seed)));
+        nodes.push(Node::start_in_rack(rack, Some(seed)));
     }
     let outside = client(&nodes[..1]).await;
-    whole(&outside, 3).await;
+    wait_healthy(&outside, 3).await;
     outside.admin().create_topic(NewTopic::new("t").partitions(9).replication(3)).await.expect("created");
     let producer = outside.producer().build().await.expect("built");
     send(&producer, "t", 0..20_000).await;
     producer.close().await.expect("delivered");
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let beside = Client::builder().bootstrap(&all.join(",")).rack("c").connect().await.expect("one serves");
-    let is = beside.metadata(&["t"]).await.expect("metadata");
-    for partition in &is.topics[0].partitions {
-        let leader = is.endpoints[partition.endpoint as usize].node_id;
-        let near = partition.near.map(|at| is.endpoints[at as usize].clone());
+    let in_rack = Client::builder().bootstrap(&all.join(",")).rack("c").connect().await.expect("one serves");
+    let state = in_rack.metadata(&["t"]).await.expect("metadata");
+    for partition in &state.topics[0].partitions {
+        let leader = state.endpoints[partition.endpoint as usize].node_id;
+        let near = partition.rack_replica.map(|at| state.endpoints[at as usize].clone());
         assert_eq!(near.as_ref().map(|at| at.node_id), Some(3).filter(|_| leader != 3), "{partition:?}");
-        assert!(near.is_none_or(|at| at.core == is.endpoints[partition.endpoint as usize].core), "replicas use the same log directory index");
+        assert!(near.is_none_or(|at| at.core == state.endpoints[partition.endpoint as usize].core), "replicas use the same log directory index");
     }
-    let near = is.topics[0].partitions.iter().filter(|p| p.near.is_some()).count();
+    let near = state.topics[0].partitions.iter().filter(|p| p.rack_replica.is_some()).count();
     assert!(near > 0, "others lead something");
-    exactly(numbers(&beside, "t").await, 20_000);
-    let mut replay = beside.replay("t").fetch_bytes(64 << 10).buffer_bytes(128 << 10).records().await.expect("begun");
+    assert_each_once(numbers(&in_rack, "t").await, 20_000);
+    let mut replay = in_rack.replay("t").fetch_bytes(64 << 10).buffer_bytes(128 << 10).records().await.expect("begun");
     let mut found = Vec::new();
     while let Some(record) = replay.next().await {
         let record = record.expect("read");
@@ -463,7 +463,7 @@ async fn history_is_read_from_the_own_rack() {
             nodes[2].kill();
         }
     }
-    exactly(found, 20_000);
+    assert_each_once(found, 20_000);
 }
 
 /// After two of three disks are lost, there is no leader until unclean recovery is run on the third.
@@ -472,12 +472,12 @@ async fn unclean_recovery_restores_data_from_one_disk() {
     let mut nodes = cluster(3);
     {
         let client = client(&nodes).await;
-        whole(&client, 3).await;
+        wait_healthy(&client, 3).await;
         client.admin().create_topic(NewTopic::new("t").partitions(4).replication(3)).await.expect("created");
         let producer = client.producer().build().await.expect("built");
         send(&producer, "t", 0..2_000).await;
         producer.close().await.expect("delivered");
-        everywhere(&client, 3).await;
+        wait_fully_replicated(&client, 3).await;
     }
     nodes.iter_mut().for_each(Node::kill);
     let mut left = nodes.pop().expect("three");
@@ -487,14 +487,14 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         let out = command.args(["node", "recover", "--json", "--data"]).arg(left.data()).args(args).output().expect("it runs");
         (out.status.success(), String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr))
     };
-    let (well, looked) = recover(&[]);
-    assert!(well && looked.contains(r#""topic":"t""#) && !looked.contains(r#""recovered":true"#), "{looked}");
-    let (well, refused) = recover(&["--unclean"]);
-    assert!(!well && refused.contains("which partitions"), "{refused}");
-    let (well, refused) = recover(&["--partition", "t/9", "--unclean"]);
-    assert!(!well && refused.contains("no replica of t/9"), "{refused}");
-    let (well, recovered) = recover(&["--all", "--unclean"]);
-    assert!(well && recovered.contains(r#""recovered":true"#) && !recovered.contains(r#""recovered":false"#), "{recovered}");
+    let (ok, looked) = recover(&[]);
+    assert!(ok && looked.contains(r#""topic":"t""#) && !looked.contains(r#""recovered":true"#), "{looked}");
+    let (ok, refused) = recover(&["--unclean"]);
+    assert!(!ok && refused.contains("no partitions were selected"), "{refused}");
+    let (ok, refused) = recover(&["--partition", "t/9", "--unclean"]);
+    assert!(!ok && refused.contains("no replica of t/9"), "{refused}");
+    let (ok, recovered) = recover(&["--all", "--unclean"]);
+    assert!(ok && recovered.contains(r#""recovered":true"#) && !recovered.contains(r#""recovered":false"#), "{recovered}");
     left.serve();
     let client = client(std::slice::from_ref(&left)).await;
     until("the recovered topic is readable", || async {
@@ -503,7 +503,7 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         Ok(())
     })
     .await;
-    exactly(numbers(&client, "t").await, 2_000);
+    assert_each_once(numbers(&client, "t").await, 2_000);
     let producer = client.producer().build().await.expect("built");
     send(&producer, "t", 2_000..2_100).await;
     producer.close().await.expect("delivered");
@@ -516,23 +516,23 @@ async fn unclean_recovery_restores_data_from_one_disk() {
         until("the node has no replicas", || async { client.admin().alter_node(lost, NodeChange::Remove).await.map_err(|e| e.to_string()) }).await;
     }
     until("a topic that has fewer replicas than it was created with is reported", || async {
-        let is = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
-        let topics: Vec<&str> = is.under_replicated.iter().map(|one| &*one.topic).collect();
-        if topics == ["t"] && is.nodes.iter().all(|n| n.replicas == is.partitions) { Ok(()) } else { Err(format!("{is:?}")) }
+        let state = client.admin().describe_cluster().await.map_err(|e| e.to_string())?;
+        let topics: Vec<&str> = state.under_replicated.iter().map(|one| &*one.topic).collect();
+        if topics == ["t"] && state.nodes.iter().all(|n| n.replicas == state.partitions) { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
     client.admin().replicate_topic("t", 2).await.expect("there are two nodes");
-    everywhere(&client, 2).await;
+    wait_fully_replicated(&client, 2).await;
     // The new node must not depend on the lost nodes.
     client.admin().alter_node(3, NodeChange::Drain).await.expect("known");
     until("the other one leads everything", || async {
-        let is = whole(&client, 2).await;
-        if is.nodes.iter().any(|n| n.leads == is.partitions) { Ok(()) } else { Err(format!("{is:?}")) }
+        let state = wait_healthy(&client, 2).await;
+        if state.nodes.iter().any(|n| n.leads == state.partitions) { Ok(()) } else { Err(format!("{state:?}")) }
     })
     .await;
     let producer = client.producer().build().await.expect("built");
     send(&producer, "t", 2_100..2_200).await;
     producer.close().await.expect("delivered");
-    exactly(numbers(&client, "t").await, 2_200);
+    assert_each_once(numbers(&client, "t").await, 2_200);
     drop(more);
 }

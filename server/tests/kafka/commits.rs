@@ -32,7 +32,7 @@ const GROUP_ID_NOT_FOUND: i16 = 69;
 const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 const PRODUCER_FENCED: i16 = 90;
 const TOPIC: &str = "commits";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn text(string: &str) -> StrBytes {
     StrBytes::from_string(string.to_owned())
@@ -44,15 +44,15 @@ fn topic() -> TopicName {
 
 /// Sends InitProducerId with the previous producer ID and epoch, or (-1, -1). Returns the error code, ID and epoch.
 fn init(raw: &mut Raw, id: &str, (producer, epoch): (i64, i16)) -> (i16, i64, i16) {
-    let asked = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text(id))));
-    let asked = asked.with_transaction_timeout_ms(60_000).with_producer_id(ProducerId(producer)).with_producer_epoch(epoch);
-    let end = Instant::now() + PATIENCE;
+    let request = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text(id))));
+    let request = request.with_transaction_timeout_ms(60_000).with_producer_id(ProducerId(producer)).with_producer_epoch(epoch);
+    let end = Instant::now() + TIMEOUT;
     loop {
-        let told = raw.call(4, &asked).expect("a response");
-        if ![COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, CONCURRENT_TRANSACTIONS].contains(&told.error_code) {
-            return (told.error_code, told.producer_id.0, told.producer_epoch);
+        let response = raw.call(4, &request).expect("a response");
+        if ![COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, CONCURRENT_TRANSACTIONS].contains(&response.error_code) {
+            return (response.error_code, response.producer_id.0, response.producer_epoch);
         }
-        assert!(Instant::now() < end, "timed out waiting for the coordinator: {told:?}");
+        assert!(Instant::now() < end, "timed out waiting for the coordinator: {response:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -76,23 +76,23 @@ impl Client {
     fn commit(&mut self, version: i16, group: &str, (member, epoch): (&str, i32), offset: i64) -> i16 {
         let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset).with_committed_metadata(Some(text("kept")));
         let topic = OffsetCommitRequestTopic::default().with_name(topic()).with_partitions(vec![partition]);
-        let asked = OffsetCommitRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
-        let told = self.raw.call(version, &asked.with_generation_id_or_member_epoch(epoch).with_topics(vec![topic])).expect("a response");
-        told.topics[0].partitions[0].error_code
+        let request = OffsetCommitRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
+        let response = self.raw.call(version, &request.with_generation_id_or_member_epoch(epoch).with_topics(vec![topic])).expect("a response");
+        response.topics[0].partitions[0].error_code
     }
 
     fn commit_in_transaction(&mut self, group: &str, (member, epoch): (&str, i32), offset: i64) -> i16 {
         let id = TransactionalId(text("commits"));
         let (producer, producer_epoch) = self.producer;
-        let asked = AddOffsetsToTxnRequest::default().with_transactional_id(id.clone()).with_group_id(GroupId(text(group)));
-        let added = self.raw.call(3, &asked.with_producer_id(producer).with_producer_epoch(producer_epoch)).expect("a response");
+        let request = AddOffsetsToTxnRequest::default().with_transactional_id(id.clone()).with_group_id(GroupId(text(group)));
+        let added = self.raw.call(3, &request.with_producer_id(producer).with_producer_epoch(producer_epoch)).expect("a response");
         assert_eq!(added.error_code, NONE);
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default().with_name(topic()).with_partitions(vec![partition]);
-        let asked = TxnOffsetCommitRequest::default().with_transactional_id(id).with_group_id(GroupId(text(group)));
-        let asked = asked.with_producer_id(producer).with_producer_epoch(producer_epoch).with_topics(vec![topic]);
-        let told = self.raw.call(3, &asked.with_member_id(text(member)).with_generation_id(epoch)).expect("a response");
-        told.topics[0].partitions[0].error_code
+        let request = TxnOffsetCommitRequest::default().with_transactional_id(id).with_group_id(GroupId(text(group)));
+        let request = request.with_producer_id(producer).with_producer_epoch(producer_epoch).with_topics(vec![topic]);
+        let response = self.raw.call(3, &request.with_member_id(text(member)).with_generation_id(epoch)).expect("a response");
+        response.topics[0].partitions[0].error_code
     }
 
     /// Returns the error codes of a plain commit and of a transactional commit.
@@ -103,9 +103,9 @@ impl Client {
     fn fetch(&mut self, group: &str) -> (i64, String) {
         let topics = OffsetFetchRequestTopics::default().with_name(topic()).with_partition_indexes(vec![0]);
         let wanted = OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(Some(vec![topics]));
-        let told = self.raw.call(9, &OffsetFetchRequest::default().with_groups(vec![wanted.with_member_epoch(-1)])).expect("a response");
-        assert_eq!(told.groups[0].error_code, NONE);
-        let partition = &told.groups[0].topics[0].partitions[0];
+        let response = self.raw.call(9, &OffsetFetchRequest::default().with_groups(vec![wanted.with_member_epoch(-1)])).expect("a response");
+        assert_eq!(response.groups[0].error_code, NONE);
+        let partition = &response.groups[0].topics[0].partitions[0];
         assert_eq!(partition.error_code, NONE);
         (partition.committed_offset, partition.metadata.as_ref().map(ToString::to_string).unwrap_or_default())
     }
@@ -113,25 +113,25 @@ impl Client {
     fn delete(&mut self, group: &str) -> (i16, Option<i16>) {
         let partition = OffsetDeleteRequestPartition::default().with_partition_index(0);
         let topic = OffsetDeleteRequestTopic::default().with_name(topic()).with_partitions(vec![partition]);
-        let asked = OffsetDeleteRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
-        let told = self.raw.call(0, &asked).expect("a response");
-        (told.error_code, told.topics.first().map(|topic| topic.partitions[0].error_code))
+        let request = OffsetDeleteRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
+        let response = self.raw.call(0, &request).expect("a response");
+        (response.error_code, response.topics.first().map(|topic| topic.partitions[0].error_code))
     }
 
     /// Joins a classic group without syncing. Returns the member ID and generation.
     fn join(&mut self, group: &str) -> (String, i32) {
         let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
-        let asked = JoinGroupRequest::default().with_group_id(GroupId(text(group))).with_protocol_type(text("consumer"));
-        let asked = asked.with_protocols(vec![protocol]).with_session_timeout_ms(30_000).with_rebalance_timeout_ms(30_000);
-        let joined = self.raw.call(3, &asked).expect("a response");
+        let request = JoinGroupRequest::default().with_group_id(GroupId(text(group))).with_protocol_type(text("consumer"));
+        let request = request.with_protocols(vec![protocol]).with_session_timeout_ms(30_000).with_rebalance_timeout_ms(30_000);
+        let joined = self.raw.call(3, &request).expect("a response");
         assert_eq!(joined.error_code, NONE);
         (joined.member_id.to_string(), joined.generation_id)
     }
 
     fn sync(&mut self, group: &str, (member, generation): (&str, i32)) {
         let part = SyncGroupRequestAssignment::default().with_member_id(text(member));
-        let asked = SyncGroupRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
-        let synced = self.raw.call(3, &asked.with_generation_id(generation).with_assignments(vec![part])).expect("a response");
+        let request = SyncGroupRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
+        let synced = self.raw.call(3, &request.with_generation_id(generation).with_assignments(vec![part])).expect("a response");
         assert_eq!(synced.error_code, NONE);
     }
 
@@ -142,17 +142,17 @@ impl Client {
     }
 
     /// Sends a KIP-848 heartbeat and returns the member epoch.
-    fn beat(&mut self, group: &str, member: &str, epoch: i32) -> i32 {
-        let asked = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
-        let asked = asked.with_member_epoch(epoch).with_rebalance_timeout_ms(30_000).with_topic_partitions(Some(Vec::new()));
-        let told = self.raw.call(0, &asked.with_subscribed_topic_names(Some(vec![topic()]))).expect("a response");
-        assert_eq!(told.error_code, NONE, "{:?}", told.error_message);
-        told.member_epoch
+    fn heartbeat(&mut self, group: &str, member: &str, epoch: i32) -> i32 {
+        let request = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text(group))).with_member_id(text(member));
+        let request = request.with_member_epoch(epoch).with_rebalance_timeout_ms(30_000).with_topic_partitions(Some(Vec::new()));
+        let response = self.raw.call(0, &request.with_subscribed_topic_names(Some(vec![topic()]))).expect("a response");
+        assert_eq!(response.error_code, NONE, "{:?}", response.error_message);
+        response.member_epoch
     }
 }
 
 /// A consumer with manual assignment commits without an epoch. A KIP-848 client still sends its self-generated member ID.
-pub(crate) fn members_and_others_commit_as_kafka_has_it(server: &str) {
+pub(crate) fn commit_validation_matches_kafka(server: &str) {
     let mut c = Client::connect(server);
     for member in ["", "chosen-by-the-client"] {
         let group = format!("simple-{member}");
@@ -172,14 +172,14 @@ pub(crate) fn members_and_others_commit_as_kafka_has_it(server: &str) {
     assert_eq!(c.both("classic", (&member, generation)), (UNKNOWN_MEMBER_ID, UNKNOWN_MEMBER_ID));
     assert_eq!(c.both("classic", (&member, -1)), (NONE, NONE));
 
-    let epoch = c.beat("modern", "member", 0);
+    let epoch = c.heartbeat("modern", "member", 0);
     assert_eq!(c.both("modern", ("member", epoch)), (NONE, NONE));
     assert_eq!(c.both("modern", ("member", epoch + 1)), (STALE_MEMBER_EPOCH, ILLEGAL_GENERATION));
     assert_eq!(c.both("modern", ("member", -1)), (STALE_MEMBER_EPOCH, ILLEGAL_GENERATION));
     assert_eq!(c.both("modern", ("", -1)), (UNKNOWN_MEMBER_ID, NONE));
     assert_eq!(c.both("modern", ("other", -1)), (UNKNOWN_MEMBER_ID, UNKNOWN_MEMBER_ID));
     assert_eq!(c.delete("modern"), (NONE, Some(GROUP_SUBSCRIBED_TO_TOPIC)));
-    c.beat("modern", "member", -1);
+    c.heartbeat("modern", "member", -1);
     assert_eq!(c.both("modern", ("member", epoch)), (UNKNOWN_MEMBER_ID, UNKNOWN_MEMBER_ID));
     assert_eq!(c.both("modern", ("member", -1)), (NONE, NONE));
     assert_eq!(c.delete("modern"), (NONE, Some(NONE)));
@@ -198,7 +198,7 @@ pub(crate) fn negative_offsets_are_kept(server: &str) {
 }
 
 /// InitProducerId with and without the previous producer ID (KIP-360), including during an open transaction.
-pub(crate) fn producers_begin_anew_as_kafka_has_it(server: &str) {
+pub(crate) fn producer_reinitialization_matches_kafka(server: &str) {
     let mut raw = Raw::connect(server);
     let none = (-1, -1);
     assert_eq!(init(&mut raw, "anew", (5, -1)), (INVALID_REQUEST, -1, -1));
@@ -212,8 +212,8 @@ pub(crate) fn producers_begin_anew_as_kafka_has_it(server: &str) {
     assert_eq!(init(&mut raw, "anew", none), (NONE, id, 2));
     assert_eq!(init(&mut raw, "anew", (id, 1)), (PRODUCER_FENCED, -1, -1));
     // Reinitializing aborts an open transaction and bumps the epoch.
-    let asked = AddOffsetsToTxnRequest::default().with_transactional_id(TransactionalId(text("anew"))).with_group_id(GroupId(text("anew")));
-    let added = raw.call(3, &asked.with_producer_id(ProducerId(id)).with_producer_epoch(2)).expect("a response");
+    let request = AddOffsetsToTxnRequest::default().with_transactional_id(TransactionalId(text("anew"))).with_group_id(GroupId(text("anew")));
+    let added = raw.call(3, &request.with_producer_id(ProducerId(id)).with_producer_epoch(2)).expect("a response");
     assert_eq!(added.error_code, NONE);
     assert_eq!(init(&mut raw, "anew", (id, 2)), (NONE, id, 3));
 }

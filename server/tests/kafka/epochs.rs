@@ -27,7 +27,7 @@ const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 pub(crate) const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 pub(crate) const FENCED_LEADER_EPOCH: i16 = 74;
 const UNKNOWN_LEADER_EPOCH: i16 = 75;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn name(topic: &'static str) -> TopicName {
     TopicName(StrBytes::from_static_str(topic))
@@ -43,26 +43,26 @@ pub(crate) fn batch() -> Bytes {
 }
 
 /// A raw client for partition 0 of a topic.
-pub(crate) struct At {
+pub(crate) struct PartitionClient {
     raw: Raw,
     topic: &'static str,
     /// Leader ID and epoch from the last fetch response, or (-1, -1) if it had none.
-    pub(crate) now: (i32, i32),
+    pub(crate) current_leader: (i32, i32),
 }
 
-impl At {
+impl PartitionClient {
     pub(crate) fn new(server: &str, topic: &'static str) -> Self {
-        Self { raw: Raw::connect(server), topic, now: (-1, -1) }
+        Self { raw: Raw::connect(server), topic, current_leader: (-1, -1) }
     }
 
     /// Returns the leader ID and epoch from Metadata, cross-checked with DescribeTopicPartitions.
     pub(crate) fn leader(&mut self) -> (i32, i32) {
         let topics = vec![MetadataRequestTopic::default().with_name(Some(name(self.topic)))];
-        let told = self.raw.call(12, &MetadataRequest::default().with_topics(Some(topics))).expect("a response");
-        let p = &told.topics[0].partitions[0];
-        let asked = DescribeTopicPartitionsRequest::default().with_response_partition_limit(1);
-        let asked = asked.with_topics(vec![TopicRequest::default().with_name(name(self.topic))]);
-        let again = self.raw.call(0, &asked).expect("a response");
+        let result = self.raw.call(12, &MetadataRequest::default().with_topics(Some(topics))).expect("a response");
+        let p = &result.topics[0].partitions[0];
+        let request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(1);
+        let request = request.with_topics(vec![TopicRequest::default().with_name(name(self.topic))]);
+        let again = self.raw.call(0, &request).expect("a response");
         let again = &again.topics[0].partitions[0];
         assert!(again.leader_epoch >= p.leader_epoch, "{again:?} after {p:?}");
         (p.leader_id.0, p.leader_epoch)
@@ -70,7 +70,7 @@ impl At {
 
     /// Waits for a different leader, asserts that its epoch is higher, and returns its ID and epoch.
     pub(crate) fn leader_after(&mut self, (before, epoch): (i32, i32)) -> (i32, i32) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             let now = self.leader();
             if now.0 != before {
@@ -87,11 +87,11 @@ impl At {
         for _ in 0..records {
             let data = PartitionProduceData::default().with_index(0).with_records(Some(batch()));
             let topic = TopicProduceData::default().with_name(name(self.topic)).with_partition_data(vec![data]);
-            let asked = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
-            let end = Instant::now() + PATIENCE;
+            let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
+            let end = Instant::now() + TIMEOUT;
             loop {
-                let told = self.raw.call(9, &asked).expect("a response");
-                match told.responses[0].partition_responses[0].error_code {
+                let result = self.raw.call(9, &request).expect("a response");
+                match result.responses[0].partition_responses[0].error_code {
                     NONE => break,
                     // The leader was only just elected.
                     NOT_LEADER_OR_FOLLOWER if Instant::now() < end => std::thread::sleep(Duration::from_millis(20)),
@@ -106,12 +106,12 @@ impl At {
         let wanted = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
         let wanted = wanted.with_current_leader_epoch(epoch).with_last_fetched_epoch(last);
         let topic = FetchTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted]);
-        let asked = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(50).with_min_bytes(1).with_max_bytes(1 << 20);
-        let told = self.raw.call(12, &asked.with_session_epoch(-1).with_topics(vec![topic])).expect("a response");
-        let p = &told.responses[0].partitions[0];
+        let request = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(50).with_min_bytes(1).with_max_bytes(1 << 20);
+        let result = self.raw.call(12, &request.with_session_epoch(-1).with_topics(vec![topic])).expect("a response");
+        let p = &result.responses[0].partitions[0];
         let batches = p.records.clone().unwrap_or_default();
         let epochs = split(&batches).map(|batch| batch.expect("whole").0.leader_epoch).collect();
-        self.now = (p.current_leader.leader_id.0, p.current_leader.leader_epoch);
+        self.current_leader = (p.current_leader.leader_id.0, p.current_leader.leader_epoch);
         (p.error_code, (p.diverging_epoch.epoch, p.diverging_epoch.end_offset), epochs)
     }
 
@@ -119,8 +119,8 @@ impl At {
     pub(crate) fn list(&mut self, time: i64, epoch: i32) -> (i16, i32, i64) {
         let wanted = ListOffsetsPartition::default().with_timestamp(time).with_current_leader_epoch(epoch);
         let topic = ListOffsetsTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
-        let told = self.raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
-        let p = &told.topics[0].partitions[0];
+        let result = self.raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
+        let p = &result.topics[0].partitions[0];
         (p.error_code, p.leader_epoch, p.offset)
     }
 
@@ -128,31 +128,31 @@ impl At {
     fn list_in(&mut self, version: i16) -> i64 {
         let topic = ListOffsetsTopic::default().with_name(name(self.topic));
         let topic = topic.with_partitions(vec![ListOffsetsPartition::default().with_timestamp(-1)]);
-        let told = self.raw.call(version, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
-        told.topics[0].partitions[0].offset
+        let result = self.raw.call(version, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
+        result.topics[0].partitions[0].offset
     }
 
     /// Returns the error code, epoch and end offset from OffsetForLeaderEpoch, and asserts that all versions agree.
     pub(crate) fn end_of(&mut self, epoch: i32, known: i32) -> (i16, i32, i64) {
-        let mut told = Vec::new();
+        let mut result = Vec::new();
         for version in 2..=4 {
             let wanted = OffsetForLeaderPartition::default().with_leader_epoch(epoch).with_current_leader_epoch(known);
             let topics = vec![OffsetForLeaderTopic::default().with_topic(name(self.topic)).with_partitions(vec![wanted])];
-            let answer = self.raw.call(version, &OffsetForLeaderEpochRequest::default().with_topics(topics)).expect("a response");
-            let p = &answer.topics[0].partitions[0];
-            told.push((p.error_code, p.leader_epoch, p.end_offset));
+            let response = self.raw.call(version, &OffsetForLeaderEpochRequest::default().with_topics(topics)).expect("a response");
+            let p = &response.topics[0].partitions[0];
+            result.push((p.error_code, p.leader_epoch, p.end_offset));
         }
-        assert!(told.windows(2).all(|pair| pair[0] == pair[1]), "{told:?}");
-        told[0]
+        assert!(result.windows(2).all(|pair| pair[0] == pair[1]), "{result:?}");
+        result[0]
     }
 
     fn commit(&mut self, group: &'static str, offset: i64, epoch: i32) {
         let wanted = OffsetCommitRequestPartition::default().with_committed_offset(offset).with_committed_leader_epoch(epoch);
         let topic = OffsetCommitRequestTopic::default().with_name(name(self.topic)).with_partitions(vec![wanted]);
-        let asked = OffsetCommitRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
-        let asked = asked.with_generation_id_or_member_epoch(-1).with_topics(vec![topic]);
-        let end = Instant::now() + PATIENCE;
-        while self.raw.call(9, &asked).expect("a response").topics[0].partitions[0].error_code != NONE {
+        let request = OffsetCommitRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
+        let request = request.with_generation_id_or_member_epoch(-1).with_topics(vec![topic]);
+        let end = Instant::now() + TIMEOUT;
+        while self.raw.call(9, &request).expect("a response").topics[0].partitions[0].error_code != NONE {
             assert!(Instant::now() < end, "the group has no coordinator");
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -161,25 +161,25 @@ impl At {
     /// Returns the committed offset, using a single-group version of OffsetFetch.
     fn committed_in(&mut self, version: i16, group: &'static str) -> i64 {
         let topics = vec![OffsetFetchRequestTopic::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
-        let asked = OffsetFetchRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
-        let told = self.raw.call(version, &asked.with_topics(Some(topics))).expect("a response");
-        told.topics[0].partitions[0].committed_offset
+        let request = OffsetFetchRequest::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
+        let result = self.raw.call(version, &request.with_topics(Some(topics))).expect("a response");
+        result.topics[0].partitions[0].committed_offset
     }
 
     /// Returns the committed offset and its leader epoch.
     fn committed(&mut self, group: &'static str) -> (i64, i32) {
         let topics = vec![OffsetFetchRequestTopics::default().with_name(name(self.topic)).with_partition_indexes(vec![0])];
-        let asked = OffsetFetchRequestGroup::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
-        let asked = OffsetFetchRequest::default().with_groups(vec![asked.with_topics(Some(topics))]);
-        let told = self.raw.call(9, &asked).expect("a response");
-        let p = &told.groups[0].topics[0].partitions[0];
+        let request = OffsetFetchRequestGroup::default().with_group_id(GroupId(StrBytes::from_static_str(group)));
+        let request = OffsetFetchRequest::default().with_groups(vec![request.with_topics(Some(topics))]);
+        let result = self.raw.call(9, &request).expect("a response");
+        let p = &result.groups[0].topics[0].partitions[0];
         (p.committed_offset, p.committed_leader_epoch)
     }
 }
 
 /// An unreplicated partition has a single epoch.
-pub(crate) fn of_a_node_that_is_alone(server: &str, topic: &'static str) {
-    let mut at = At::new(server, topic);
+pub(crate) fn single_node_has_one_epoch(server: &str, topic: &'static str) {
+    let mut at = PartitionClient::new(server, topic);
     assert_eq!(at.leader(), (1, 1));
     assert_eq!(at.end_of(1, 1), (NONE, -1, -1), "no epoch has records yet");
     at.produce(5);
@@ -209,6 +209,6 @@ pub(crate) fn of_a_node_that_is_alone(server: &str, topic: &'static str) {
     }
     at.commit("epochs", 5, 1);
     assert_eq!((at.list_in(1), at.committed_in(1, "epochs")), (5, 5), "versions without epochs still work");
-    let mut nowhere = At::new(server, "nowhere");
+    let mut nowhere = PartitionClient::new(server, "nowhere");
     assert_eq!(nowhere.end_of(1, 1).0, UNKNOWN_TOPIC_OR_PARTITION);
 }

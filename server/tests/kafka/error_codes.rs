@@ -87,7 +87,7 @@ impl Broker {
     }
 
     /// Creates a one-partition topic and waits until it is visible. Kafka's brokers learn of it after the controller.
-    fn have(&mut self, name: &str) {
+    fn create_and_wait(&mut self, name: &str) {
         self.create(name, NONE, vec![new(name)], false);
         let wanted = md::MetadataRequestTopic::default().with_name(Some(topic(name)));
         let request = MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(false);
@@ -116,7 +116,7 @@ fn assigned(partitions: &[(i32, &[i32])]) -> ct::CreatableTopic {
 #[test]
 fn topics_are_created_and_deleted_with_the_codes_of_kafka() {
     let mut broker = Broker::start();
-    broker.have("there");
+    broker.create_and_wait("there");
     let long = "x".repeat(250);
     for (what, expected, topic) in [
         ("as it should be", NONE, new("new")),
@@ -168,9 +168,9 @@ fn topics_are_created_and_deleted_with_the_codes_of_kafka() {
 #[test]
 fn topics_are_deleted_by_their_ids() {
     let mut broker = Broker::start();
-    broker.have("there");
-    let asked = md::MetadataRequestTopic::default().with_name(Some(topic("there")));
-    let id = broker.call(12, &MetadataRequest::default().with_topics(Some(vec![asked]))).topics[0].topic_id;
+    broker.create_and_wait("there");
+    let item = md::MetadataRequestTopic::default().with_name(Some(topic("there")));
+    let id = broker.call(12, &MetadataRequest::default().with_topics(Some(vec![item]))).topics[0].topic_id;
     let by = |name: Option<&str>, id| dt::DeleteTopicState::default().with_name(name.map(topic)).with_topic_id(id);
     let (nil, other) = (uuid::Uuid::nil(), uuid::Uuid::from_u128(5));
     for (what, expected, wanted) in [
@@ -224,7 +224,7 @@ fn topic_auto_creation_follows_node_settings() {
         [(["--num-partitions", "3"], NONE, 3), (["--auto-create-topics-enable", "false"], UNKNOWN_TOPIC_OR_PARTITION, 0)]
     {
         let mut node = Node::new(None, None);
-        node.more = options.map(str::to_owned).to_vec();
+        node.extra_args = options.map(str::to_owned).to_vec();
         node.serve();
         let mut raw = Raw::connect(&node.address());
         let wanted = md::MetadataRequestTopic::default().with_name(Some(topic("used")));
@@ -243,7 +243,7 @@ fn topic_auto_creation_follows_node_settings() {
 #[test]
 fn partitions_are_added_with_the_codes_of_kafka() {
     let mut broker = Broker::start();
-    broker.have("grown");
+    broker.create_and_wait("grown");
     let on = |brokers: &[&[i32]]| {
         let one =
             |brokers: &&[i32]| cp::CreatePartitionsAssignment::default().with_broker_ids(brokers.iter().copied().map(BrokerId).collect());
@@ -260,8 +260,8 @@ fn partitions_are_added_with_the_codes_of_kafka() {
         ("assigned to a broker twice", INVALID_REPLICA_ASSIGNMENT, "grown", 2, on(&[&[1, 1]])),
         ("assigned to nothing", INVALID_REPLICA_ASSIGNMENT, "grown", 2, on(&[&[]])),
     ] {
-        let asked = cp::CreatePartitionsTopic::default().with_name(topic(name)).with_count(count).with_assignments(assignments);
-        let request = CreatePartitionsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(vec![asked]).with_validate_only(true);
+        let item = cp::CreatePartitionsTopic::default().with_name(topic(name)).with_count(count).with_assignments(assignments);
+        let request = CreatePartitionsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(vec![item]).with_validate_only(true);
         let response = broker.call(3, &request);
         broker.expect(&format!("partitions, {what}"), expected, response.results[0].error_code, response.results[0].error_message.as_ref());
     }
@@ -275,7 +275,7 @@ const APPEND: i8 = 2;
 #[test]
 fn settings_are_altered_with_the_codes_of_kafka() {
     let mut broker = Broker::start();
-    broker.have("set");
+    broker.create_and_wait("set");
     for (what, expected, (kind, name), changes) in [
         ("a topic's", NONE, (TOPIC, "set"), vec![("retention.ms", SET, Some("5"))]),
         ("an unknown topic's", UNKNOWN_TOPIC_OR_PARTITION, (TOPIC, "unknown"), vec![("retention.ms", SET, Some("5"))]),
@@ -319,7 +319,7 @@ fn settings_are_altered_with_the_codes_of_kafka() {
 #[test]
 fn settings_are_described_with_the_codes_of_kafka() {
     let mut broker = Broker::start();
-    broker.have("described");
+    broker.create_and_wait("described");
     for (what, expected, kind, name) in [
         ("a topic", NONE, TOPIC, "described"),
         ("an unknown topic", UNKNOWN_TOPIC_OR_PARTITION, TOPIC, "unknown"),
@@ -344,7 +344,7 @@ fn settings_are_described_with_the_codes_of_kafka() {
 #[test]
 fn replicas_are_moved_and_records_deleted_with_the_codes_of_kafka() {
     let mut broker = Broker::start();
-    broker.have("moved");
+    broker.create_and_wait("moved");
     for (what, expected, name, partition, on) in [
         ("where it is", NONE, "moved", 0, Some(vec![1])),
         ("of an unknown topic", UNKNOWN_TOPIC_OR_PARTITION, "unknown", 0, Some(vec![1])),
@@ -355,9 +355,9 @@ fn replicas_are_moved_and_records_deleted_with_the_codes_of_kafka() {
         ("no longer", NO_REASSIGNMENT_IN_PROGRESS, "moved", 0, None),
     ] {
         let on = on.map(|on| on.into_iter().map(BrokerId).collect());
-        let asked = ap::ReassignablePartition::default().with_partition_index(partition).with_replicas(on);
-        let asked = ap::ReassignableTopic::default().with_name(topic(name)).with_partitions(vec![asked]);
-        let response = broker.call(0, &AlterPartitionReassignmentsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(vec![asked]));
+        let item = ap::ReassignablePartition::default().with_partition_index(partition).with_replicas(on);
+        let item = ap::ReassignableTopic::default().with_name(topic(name)).with_partitions(vec![item]);
+        let response = broker.call(0, &AlterPartitionReassignmentsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(vec![item]));
         broker.expect("reassignments", NONE, response.error_code, response.error_message.as_ref());
         let result = &response.responses[0].partitions[0];
         broker.expect(&format!("move {what}"), expected, result.error_code, result.error_message.as_ref());
@@ -371,9 +371,9 @@ fn replicas_are_moved_and_records_deleted_with_the_codes_of_kafka() {
         ("in an unknown partition", UNKNOWN_TOPIC_OR_PARTITION, 0, "moved", 9),
         ("in an unknown way", INVALID_REQUEST, 7, "moved", 0),
     ] {
-        let asked = el::TopicPartitions::default().with_topic(topic(name)).with_partitions(vec![partition]);
+        let item = el::TopicPartitions::default().with_topic(topic(name)).with_partitions(vec![partition]);
         let request = ElectLeadersRequest::default().with_timeout_ms(TIMEOUT_MS).with_election_type(kind);
-        let response = broker.call(2, &request.with_topic_partitions(Some(vec![asked])));
+        let response = broker.call(2, &request.with_topic_partitions(Some(vec![item])));
         let result = &response.replica_election_results[0].partition_result[0];
         broker.expect(&format!("elect {what}"), expected, result.error_code, result.error_message.as_ref());
     }
@@ -385,9 +385,9 @@ fn replicas_are_moved_and_records_deleted_with_the_codes_of_kafka() {
         ("of an unknown topic", UNKNOWN_TOPIC_OR_PARTITION, "unknown", 0, 0),
         ("of an unknown partition", UNKNOWN_TOPIC_OR_PARTITION, "moved", 9, 0),
     ] {
-        let asked = dr::DeleteRecordsPartition::default().with_partition_index(partition).with_offset(offset);
-        let asked = dr::DeleteRecordsTopic::default().with_name(topic(name)).with_partitions(vec![asked]);
-        let response = broker.call(2, &DeleteRecordsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(vec![asked]));
+        let item = dr::DeleteRecordsPartition::default().with_partition_index(partition).with_offset(offset);
+        let item = dr::DeleteRecordsTopic::default().with_name(topic(name)).with_partitions(vec![item]);
+        let response = broker.call(2, &DeleteRecordsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(vec![item]));
         broker.expect(&format!("delete records, {what}"), expected, response.topics[0].partitions[0].error_code, None);
     }
     broker.end();

@@ -19,10 +19,10 @@ use uuid::Uuid;
 const NONE: i16 = 0;
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const UNKNOWN_TOPIC_ID: i16 = 100;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Result for one partition: error code, leader ID and epoch, and the endpoints of the brokers named.
-type Told = (i16, (i32, i32), Vec<(i32, String)>);
+type PartitionResult = (i16, (i32, i32), Vec<(i32, String)>);
 
 pub(crate) fn name(topic: &'static str) -> TopicName {
     TopicName(StrBytes::from_static_str(topic))
@@ -37,31 +37,31 @@ pub(crate) struct Topic {
 
 impl Topic {
     /// Waits until the topic exists with a leader and an ID other than `old_id`.
-    pub(crate) fn of(raw: &mut Raw, topic: &'static str, but: Uuid) -> Self {
-        let end = Instant::now() + PATIENCE;
+    pub(crate) fn of(raw: &mut Raw, topic: &'static str, old_id: Uuid) -> Self {
+        let end = Instant::now() + TIMEOUT;
         loop {
-            let asked = MetadataRequest::default().with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(name(topic)))]));
-            let told = raw.call(12, &asked).expect("a response");
-            let id = told.topics[0].topic_id;
-            if told.topics[0].error_code == NONE && id != but && told.topics[0].partitions[0].leader_id.0 >= 0 {
+            let request = MetadataRequest::default().with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(name(topic)))]));
+            let response = raw.call(12, &request).expect("a response");
+            let id = response.topics[0].topic_id;
+            if response.topics[0].error_code == NONE && id != old_id && response.topics[0].partitions[0].leader_id.0 >= 0 {
                 return Self { name: topic, id };
             }
-            assert!(Instant::now() < end, "{topic} is not there: {told:?}");
+            assert!(Instant::now() < end, "{topic} is not there: {response:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Produces a record, by topic ID or by name depending on `version`.
-    fn produce(self, raw: &mut Raw, version: i16) -> Told {
+    fn produce(self, raw: &mut Raw, version: i16) -> PartitionResult {
         let data = PartitionProduceData::default().with_records(Some(batch()));
         let data = TopicProduceData::default().with_partition_data(vec![data]);
         let data = if version >= 13 { data.with_topic_id(self.id) } else { data.with_name(name(self.name)) };
-        let asked = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000).with_topic_data(vec![data]);
-        let told = raw.call(version, &asked).expect("a response");
-        let (topic, p) = (&told.responses[0], &told.responses[0].partition_responses[0]);
+        let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(1_000).with_topic_data(vec![data]);
+        let response = raw.call(version, &request).expect("a response");
+        let (topic, p) = (&response.responses[0], &response.responses[0].partition_responses[0]);
         assert!(if version >= 13 { topic.topic_id == self.id } else { topic.name == name(self.name) }, "the response identifies the topic as the request did");
-        let homes = told.node_endpoints.iter().map(|home| (home.node_id.0, format!("{}:{}", home.host, home.port)));
-        (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), homes.collect())
+        let endpoints = response.node_endpoints.iter().map(|endpoint| (endpoint.node_id.0, format!("{}:{}", endpoint.host, endpoint.port)));
+        (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), endpoints.collect())
     }
 
     /// Fetches from offset 0 in the given session.
@@ -82,30 +82,30 @@ impl Topic {
         let topic = FetchTopic::default().with_partitions(wanted);
         let topic = if version >= 13 { topic.with_topic_id(self.id) } else { topic.with_topic(name(self.name)) };
         let forget = |one: &Self| ForgottenTopic::default().with_topic_id(one.id).with_partitions(vec![0]);
-        let asked = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(wait).with_min_bytes(1).with_max_bytes(1 << 20);
-        let asked = asked.with_forgotten_topics_data(forgotten.iter().map(forget).collect()).with_topics(vec![topic]);
-        raw.call(version, &asked.with_session_id(id).with_session_epoch(epoch)).expect("a response")
+        let request = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(wait).with_min_bytes(1).with_max_bytes(1 << 20);
+        let request = request.with_forgotten_topics_data(forgotten.iter().map(forget).collect()).with_topics(vec![topic]);
+        raw.call(version, &request.with_session_id(id).with_session_epoch(epoch)).expect("a response")
     }
 
     /// Fetches from offset 0 without a session. Returns the size of the records and the partition result.
-    fn read(self, raw: &mut Raw, version: i16) -> (usize, Told) {
-        let told = self.fetch(raw, version, (0, -1), &[]);
-        let (topic, p) = (&told.responses[0], &told.responses[0].partitions[0]);
+    fn read(self, raw: &mut Raw, version: i16) -> (usize, PartitionResult) {
+        let response = self.fetch(raw, version, (0, -1), &[]);
+        let (topic, p) = (&response.responses[0], &response.responses[0].partitions[0]);
         assert!(if version >= 13 { topic.topic_id == self.id } else { topic.topic == name(self.name) }, "the response identifies the topic as the request did");
-        let homes = told.node_endpoints.iter().map(|home| (home.node_id.0, format!("{}:{}", home.host, home.port)));
-        let told = (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), homes.collect());
-        (p.records.as_ref().map_or(0, bytes::Bytes::len), told)
+        let endpoints = response.node_endpoints.iter().map(|endpoint| (endpoint.node_id.0, format!("{}:{}", endpoint.host, endpoint.port)));
+        let response = (p.error_code, (p.current_leader.leader_id.0, p.current_leader.leader_epoch), endpoints.collect());
+        (p.records.as_ref().map_or(0, bytes::Bytes::len), response)
     }
 }
 
-fn codes(answer: &FetchResponse) -> Vec<(Uuid, i16, bool)> {
-    assert_eq!(answer.error_code, NONE);
-    let all = answer.responses.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.topic_id, p)));
+fn codes(response: &FetchResponse) -> Vec<(Uuid, i16, bool)> {
+    assert_eq!(response.error_code, NONE);
+    let all = response.responses.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.topic_id, p)));
     all.map(|(id, p)| (id, p.error_code, p.records.as_ref().is_some_and(|records| !records.is_empty()))).collect()
 }
 
 /// After `recreate` deletes and recreates a topic, the old topic ID can neither write to nor read from the new topic.
-pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again: impl FnOnce()) {
+pub(crate) fn old_id_does_not_match_recreated_topic(server: &str, topic: &'static str, recreate: impl FnOnce()) {
     let mut raw = Raw::connect(server);
     let old = Topic::of(&mut raw, topic, Uuid::nil());
     let fine = (NONE, (-1, -1), vec![]);
@@ -122,13 +122,13 @@ pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again:
     // A fetch waiting on the old topic must not receive records of the new one.
     let mut patient = Raw::connect(server);
     let waits = std::thread::spawn(move || codes(&old.fetch_at(&mut patient, 18, (0, -1), &[], (3, 20_000))));
-    again();
+    recreate();
     let new = Topic::of(&mut raw, topic, old.id);
     assert_eq!(new.produce(&mut raw, 13), fine);
     assert_eq!(waits.join().expect("a response"), [(old.id, UNKNOWN_TOPIC_ID, false)]);
     let unknown = (UNKNOWN_TOPIC_ID, (-1, -1), vec![]);
-    let nobodys = Topic { name: topic, id: Uuid::from_u128(7) };
-    for gone in [old, nobodys, Topic { id: Uuid::nil(), ..old }] {
+    let nonexistent = Topic { name: topic, id: Uuid::from_u128(7) };
+    for gone in [old, nonexistent, Topic { id: Uuid::nil(), ..old }] {
         assert_eq!(gone.produce(&mut raw, 13), unknown);
         assert_eq!(gone.read(&mut raw, 13), (0, unknown.clone()));
         assert_eq!(gone.read(&mut raw, 18), (0, unknown.clone()));
@@ -142,7 +142,7 @@ pub(crate) fn one_made_anew_is_another(server: &str, topic: &'static str, again:
 }
 
 /// A client with only Describe permission gets authorization errors for produce and fetch, by ID and by name.
-pub(crate) fn one_that_is_forbidden(server: &str, topic: &'static str) {
+pub(crate) fn access_is_denied_by_id_and_name(server: &str, topic: &'static str) {
     let mut raw = Raw::connect(server);
     let known = Topic::of(&mut raw, topic, Uuid::nil());
     let forbidden = (TOPIC_AUTHORIZATION_FAILED, (-1, -1), vec![]);
@@ -157,16 +157,16 @@ pub(crate) fn one_that_is_forbidden(server: &str, topic: &'static str) {
 }
 
 /// A follower returns the current leader and its endpoint, in the versions that support them.
-pub(crate) fn who_leads_is_told(other: &str, topic: &'static str, leader: (i32, i32), home: &str) {
+pub(crate) fn follower_returns_leader_hint(other: &str, topic: &'static str, leader: (i32, i32), endpoint: &str) {
     let mut raw = Raw::connect(other);
     let known = Topic::of(&mut raw, topic, Uuid::nil());
-    let (alone, both) = ((NOT_LEADER_OR_FOLLOWER, leader, vec![]), (NOT_LEADER_OR_FOLLOWER, leader, vec![(leader.0, home.to_owned())]));
+    let (leader_only, both) = ((NOT_LEADER_OR_FOLLOWER, leader, vec![]), (NOT_LEADER_OR_FOLLOWER, leader, vec![(leader.0, endpoint.to_owned())]));
     assert_eq!(known.produce(&mut raw, 9), (NOT_LEADER_OR_FOLLOWER, (-1, -1), vec![]));
     for version in [10, 12, 13] {
         assert_eq!(known.produce(&mut raw, version), both, "Produce {version}");
     }
     for version in [12, 13, 15] {
-        assert_eq!(known.read(&mut raw, version).1, alone, "Fetch {version}");
+        assert_eq!(known.read(&mut raw, version).1, leader_only, "Fetch {version}");
     }
     for version in [16, 18] {
         assert_eq!(known.read(&mut raw, version).1, both, "Fetch {version}");

@@ -1,6 +1,6 @@
 //! Runs Apache Kafka's Java client and command line tools, built with Maven. Installs Java and Maven if they are missing.
 
-use crate::python::{Running, done, done_with};
+use crate::python::{Running, assert_success, run_command_with};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Timeout of one program, in seconds.
-const PATIENCE: &str = "180";
+const TIMEOUT_SECS: &str = "180";
 
 /// A set of Java programs in one subdirectory of `clients`.
 #[derive(Clone, Copy)]
@@ -33,40 +33,40 @@ impl Programs {
         if built.contains(self.0) {
             return;
         }
-        let is_there = |name: &str| Command::new(name).arg("-version").output().is_ok_and(|said| said.status.success());
+        let is_there = |name: &str| Command::new(name).arg("-version").output().is_ok_and(|output| output.status.success());
         if !is_there("javac") || !is_there("mvn") {
             let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; \
                           DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq default-jdk-headless maven";
-            done("install Java and Maven", Command::new("sh").args(["-c", script]).output().expect("a shell"));
+            assert_success("install Java and Maven", Command::new("sh").args(["-c", script]).output().expect("a shell"));
         }
         let pom = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/clients").join(self.0).join("pom.xml");
         let mut maven = Command::new("mvn");
         maven.args(["-q", "-B", "-f"]).arg(pom).arg(format!("-Dout={}", self.built().display()));
         maven.args(["package", "dependency:copy-dependencies"]).arg(format!("-DoutputDirectory={}", self.built().join("lib").display()));
-        done("compile the programs in Java", maven.output().expect("it is there"));
+        assert_success("compile the programs in Java", maven.output().expect("it is there"));
         built.insert(self.0);
     }
 
     /// Runs a program and asserts that it succeeds.
     pub(crate) fn run(self, class: &str, args: &[&str]) {
-        done(class, self.command(class, args).output().expect("timeout is there"));
+        assert_success(class, self.command(class, args).output().expect("timeout is there"));
     }
 
     /// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program resume.
     pub(crate) fn run_with(self, class: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
-        done_with(class, &mut self.command(class, args), meanwhile);
+        run_command_with(class, &mut self.command(class, args), meanwhile);
     }
 
     /// Starts a program in the background.
-    pub(crate) fn begin(self, class: &str, args: &[&str]) -> Running {
-        Running::begin(class, &mut self.command(class, args))
+    pub(crate) fn spawn(self, class: &str, args: &[&str]) -> Running {
+        Running::spawn(class, &mut self.command(class, args))
     }
 
     fn command(self, class: &str, args: &[&str]) -> Command {
         self.build();
         let path = format!("{0}/classes:{0}/lib/*", self.built().display());
         let mut command = Command::new("timeout");
-        command.args([PATIENCE, "java", "-cp", &path, class]).args(args);
+        command.args([TIMEOUT_SECS, "java", "-cp", &path, class]).args(args);
         command
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Timeout of one command, in seconds.
-const PATIENCE: &str = "120";
+const TIMEOUT_SECS: &str = "120";
 
 pub(crate) struct Kcat {
     server: String,
@@ -28,8 +28,8 @@ fn install() {
 }
 
 pub(crate) fn succeeded(output: Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "kcat: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "kcat: {stderr}");
     String::from_utf8(output.stdout).expect("text")
 }
 
@@ -41,7 +41,7 @@ impl Kcat {
 
     pub(crate) fn command(&self, mode: &str, args: &[&str]) -> Command {
         let mut command = Command::new("timeout");
-        command.args([PATIENCE, "kcat", "-b", &self.server, mode]).args(args);
+        command.args([TIMEOUT_SECS, "kcat", "-b", &self.server, mode]).args(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }

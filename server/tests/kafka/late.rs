@@ -45,20 +45,20 @@ fn name(topic: &'static str) -> TopicName {
 impl Tx {
     fn begin(address: &str, id: &'static str, topic: &'static str) -> Self {
         let mut raw = Raw::connect(address);
-        let asked = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(StrBytes::from_static_str(id))));
-        let begun = raw.call(4, &asked.with_transaction_timeout_ms(60_000)).expect("a response");
+        let request = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(StrBytes::from_static_str(id))));
+        let begun = raw.call(4, &request.with_transaction_timeout_ms(60_000)).expect("a response");
         assert_eq!(begun.error_code, NONE);
         Self { raw, id, topic, producer: begun.producer_id.0, epoch: begun.producer_epoch }
     }
 
     fn add(&mut self) -> i16 {
         let topic = AddPartitionsToTxnTopic::default().with_name(name(self.topic)).with_partitions(vec![0]);
-        let asked = AddPartitionsToTxnRequest::default()
+        let request = AddPartitionsToTxnRequest::default()
             .with_v3_and_below_transactional_id(TransactionalId(StrBytes::from_static_str(self.id)))
             .with_v3_and_below_producer_id(ProducerId(self.producer))
             .with_v3_and_below_producer_epoch(self.epoch)
             .with_v3_and_below_topics(vec![topic]);
-        let added = self.raw.call(3, &asked).expect("a response");
+        let added = self.raw.call(3, &request).expect("a response");
         added.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
     }
 
@@ -71,17 +71,17 @@ impl Tx {
         let batch = builder.build(Some(Producer { id: self.producer, epoch: self.epoch, base_sequence: sequence })).expect("built");
         let data = PartitionProduceData::default().with_index(0).with_records(Some(batch.freeze()));
         let topic = TopicProduceData::default().with_name(name(self.topic)).with_partition_data(vec![data]);
-        let asked = ProduceRequest::default().with_transactional_id(Some(TransactionalId(StrBytes::from_static_str(self.id))));
-        let asked = asked.with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
-        let told = self.raw.call(9, &asked).expect("a response");
-        let told = &told.responses[0].partition_responses[0];
-        (told.error_code, told.base_offset)
+        let request = ProduceRequest::default().with_transactional_id(Some(TransactionalId(StrBytes::from_static_str(self.id))));
+        let request = request.with_acks(-1).with_timeout_ms(10_000).with_topic_data(vec![topic]);
+        let response = self.raw.call(9, &request).expect("a response");
+        let response = &response.responses[0].partition_responses[0];
+        (response.error_code, response.base_offset)
     }
 
     fn end(&mut self, commit: bool) -> i16 {
-        let asked = EndTxnRequest::default().with_transactional_id(TransactionalId(StrBytes::from_static_str(self.id)));
-        let asked = asked.with_producer_id(ProducerId(self.producer)).with_producer_epoch(self.epoch).with_committed(commit);
-        self.raw.call(3, &asked).expect("a response").error_code
+        let request = EndTxnRequest::default().with_transactional_id(TransactionalId(StrBytes::from_static_str(self.id)));
+        let request = request.with_producer_id(ProducerId(self.producer)).with_producer_epoch(self.epoch).with_committed(commit);
+        self.raw.call(3, &request).expect("a response").error_code
     }
 }
 
@@ -161,7 +161,7 @@ async fn polled(consumer: &mut Consumer, n: usize) -> Vec<(u64, String)> {
 }
 
 /// External markers, as from `kafka-transactions abort`, never commit a transaction or end one that a coordinator manages.
-pub(crate) fn nobody_tears_a_transaction(address: &str, topic: &'static str) {
+pub(crate) fn external_markers_cannot_break_atomicity(address: &str, topic: &'static str) {
     let mut tx = Tx::begin(address, "torn", topic);
     let mut mark = {
         let (producer, mut raw) = (tx.producer, Raw::connect(address));
@@ -169,8 +169,8 @@ pub(crate) fn nobody_tears_a_transaction(address: &str, topic: &'static str) {
             let topic = WritableTxnMarkerTopic::default().with_name(name(topic)).with_partition_indexes(vec![partition]);
             let marker = WritableTxnMarker::default().with_producer_id(ProducerId(producer)).with_producer_epoch(epoch);
             let marker = marker.with_coordinator_epoch(number).with_transaction_result(commit).with_topics(vec![topic]);
-            let told = raw.call(1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).expect("a response");
-            told.markers[0].topics[0].partitions[0].error_code
+            let response = raw.call(1, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).expect("a response");
+            response.markers[0].topics[0].partitions[0].error_code
         }
     };
     let epoch = tx.epoch;
@@ -184,46 +184,46 @@ pub(crate) fn nobody_tears_a_transaction(address: &str, topic: &'static str) {
     assert_eq!((tx.produce(1), tx.end(true)), ((NONE, 1), NONE), "the transaction continues");
     assert_eq!(mark(topic, 0, epoch, 0, false), TRANSACTION_COORDINATOR_FENCED, "one has ended since");
     assert_eq!(mark(topic, 0, epoch, 1, false), NONE, "nothing is open");
-    assert_eq!(stable(&mut tx.raw, topic), 3, "two records, and the one marker");
+    assert_eq!(last_stable_offset(&mut tx.raw, topic), 3, "two records, and the one marker");
     assert_eq!((tx.add(), tx.produce(2), tx.end(true)), (NONE, (NONE, 3), NONE), "the next one");
-    let told = fetch(&mut tx.raw, topic, 1);
-    let partition = &told.responses[0].partitions[0];
+    let response = fetch(&mut tx.raw, topic, 1);
+    let partition = &response.responses[0].partitions[0];
     assert!(partition.aborted_transactions.as_ref().is_none_or(Vec::is_empty));
     assert_eq!(markers(partition.records.as_ref().expect("records")), [(2, true), (4, true)]);
 }
 
 /// Returns the last stable offset.
-fn stable(raw: &mut Raw, topic: &'static str) -> i64 {
+fn last_stable_offset(raw: &mut Raw, topic: &'static str) -> i64 {
     let partition = ListOffsetsPartition::default().with_partition_index(0).with_timestamp(-1);
     let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
-    let asked = ListOffsetsRequest::default().with_isolation_level(COMMITTED).with_topics(vec![topic]);
-    raw.call(7, &asked).expect("a response").topics[0].partitions[0].offset
+    let request = ListOffsetsRequest::default().with_isolation_level(COMMITTED).with_topics(vec![topic]);
+    raw.call(7, &request).expect("a response").topics[0].partitions[0].offset
 }
 
 fn fetch(raw: &mut Raw, topic: &'static str, min_bytes: i32) -> FetchResponse {
     let partition = FetchPartition::default().with_partition(0).with_fetch_offset(0).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
-    let asked = FetchRequest::default().with_isolation_level(COMMITTED).with_max_wait_ms(5_000).with_min_bytes(min_bytes);
-    raw.call(11, &asked.with_max_bytes(1 << 20).with_topics(vec![topic])).expect("a response")
+    let request = FetchRequest::default().with_isolation_level(COMMITTED).with_max_wait_ms(5_000).with_min_bytes(min_bytes);
+    raw.call(11, &request.with_max_bytes(1 << 20).with_topics(vec![topic])).expect("a response")
 }
 
-pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, topic: &'static str) {
+pub(crate) fn late_write_is_not_part_of_the_next_transaction(address: &str, topic: &'static str) {
     let mut tx = Tx::begin(address, "late", topic);
     assert_eq!(tx.produce(0), (INVALID_TXN_STATE, -1), "nothing has begun");
     assert_eq!(tx.add(), NONE);
     assert_eq!(tx.produce(0), (NONE, 0));
-    assert_eq!(stable(&mut tx.raw, topic), 0);
+    assert_eq!(last_stable_offset(&mut tx.raw, topic), 0);
     assert_eq!(tx.end(true), NONE);
-    assert_eq!(stable(&mut tx.raw, topic), 2, "the record and its marker");
+    assert_eq!(last_stable_offset(&mut tx.raw, topic), 2, "the record and its marker");
     assert_eq!(tx.produce(1), (INVALID_TXN_STATE, -1), "its transaction has ended");
     assert_eq!(tx.end(true), NONE, "EndTxn is retried");
     assert_eq!(tx.end(false), INVALID_TXN_STATE, "already committed");
-    assert_eq!(stable(&mut tx.raw, topic), 2);
+    assert_eq!(last_stable_offset(&mut tx.raw, topic), 2);
     // The next transaction, with the same epoch.
     assert_eq!(tx.add(), NONE);
     assert_eq!(tx.produce(1), (NONE, 2));
     assert_eq!(tx.produce(1), (NONE, 2), "it is sent again");
-    assert_eq!(stable(&mut tx.raw, topic), 2);
+    assert_eq!(last_stable_offset(&mut tx.raw, topic), 2);
     // A new instance fences the producer and aborts its open transaction.
     let mut next = Tx::begin(address, "late", topic);
     assert_eq!((next.producer, next.epoch > tx.epoch), (tx.producer, true));
@@ -233,8 +233,8 @@ pub(crate) fn what_is_late_is_no_part_of_the_next_transaction(address: &str, top
     assert_eq!(next.add(), NONE);
     assert_eq!(next.produce(0), (NONE, 4));
     assert_eq!(next.end(true), NONE);
-    let told = fetch(&mut next.raw, topic, 1);
-    let partition = &told.responses[0].partitions[0];
+    let response = fetch(&mut next.raw, topic, 1);
+    let partition = &response.responses[0].partitions[0];
     assert_eq!((partition.error_code, partition.high_watermark, partition.last_stable_offset), (NONE, 6, 6));
     let aborted = partition.aborted_transactions.as_ref().expect("aborted transactions are listed");
     assert_eq!(aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(), [(tx.producer, 2)]);
@@ -249,13 +249,13 @@ fn markers(records: &Bytes) -> Vec<(u64, bool)> {
 }
 
 /// A long-polling fetch reads several times, and an aborted transaction spans two of the reads.
-pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str) {
+pub(crate) fn aborted_transaction_is_reported_once(address: &str, topic: &'static str) {
     let mut first = Tx::begin(address, "given-up", topic);
     let mut second = Tx::begin(address, "open", topic);
     assert_eq!((first.add(), first.produce(0)), (NONE, (NONE, 0)));
     assert_eq!((second.add(), second.produce(0)), (NONE, (NONE, 1)));
     assert_eq!((first.produce(1), first.end(false)), ((NONE, 2), NONE));
-    assert_eq!(stable(&mut first.raw, topic), 1, "start of the open transaction");
+    assert_eq!(last_stable_offset(&mut first.raw, topic), 1, "start of the open transaction");
     let reader = std::thread::spawn({
         let mut raw = Raw::connect(address);
         // `min_bytes` is never reached, so the fetch waits until it times out.
@@ -264,8 +264,8 @@ pub(crate) fn what_was_given_up_is_told_once(address: &str, topic: &'static str)
     // Let the fetch read the available records first.
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(second.end(true), NONE);
-    let told = reader.join().expect("a response");
-    let partition = &told.responses[0].partitions[0];
+    let response = reader.join().expect("a response");
+    let partition = &response.responses[0].partitions[0];
     assert_eq!(partition.last_stable_offset, 5);
     let aborted = partition.aborted_transactions.as_ref().expect("aborted transactions are listed");
     assert_eq!(aborted.iter().map(|a| (a.producer_id.0, a.first_offset)).collect::<Vec<_>>(), [(first.producer, 0)]);

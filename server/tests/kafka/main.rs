@@ -2,8 +2,8 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real processes, in real time")]
 
 mod commits;
-mod crowd;
-mod doubt;
+mod churn;
+mod controller_failover;
 mod epochs;
 mod error_codes;
 mod ids;
@@ -20,11 +20,11 @@ mod python;
 mod racks;
 mod raw;
 mod records;
-mod rights;
+mod authorization;
 mod secure;
 mod sessions;
 
-use crowd::Sort;
+use churn::GroupProtocol;
 use kafka_protocol::{
     messages::{MetadataRequest, TopicName, metadata_request::MetadataRequestTopic},
     protocol::StrBytes,
@@ -40,16 +40,16 @@ async fn client(node: &Node) -> Client {
 }
 
 /// Waits until each of the nodes has a replica of everything.
-async fn whole(client: &Client) {
+async fn wait_fully_replicated(client: &Client) {
     let end = Instant::now() + Duration::from_secs(60);
-    while client.admin().describe_cluster().await.is_ok_and(|is| is.nodes.iter().any(|n| n.replicas < is.partitions)) {
+    while client.admin().describe_cluster().await.is_ok_and(|state| state.nodes.iter().any(|n| n.replicas < state.partitions)) {
         assert!(Instant::now() < end, "timed out waiting for full replication");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Starts a fully replicated three-node cluster. Returns the nodes, their addresses and a client.
-async fn three() -> (Vec<Node>, Vec<String>, Client) {
+async fn three_node_cluster() -> (Vec<Node>, Vec<String>, Client) {
     let mut nodes = vec![Node::start()];
     while nodes.len() < 3 {
         let next = Node::join(&nodes[0]);
@@ -57,7 +57,7 @@ async fn three() -> (Vec<Node>, Vec<String>, Client) {
     }
     let servers = nodes.iter().map(Node::address).collect();
     let client = client(&nodes[0]).await;
-    whole(&client).await;
+    wait_fully_replicated(&client).await;
     (nodes, servers, client)
 }
 
@@ -151,9 +151,9 @@ fn librdkafka_groups_rebalance_resume_and_are_administered() {
 #[test]
 fn offset_commits_are_accepted_as_by_kafka() {
     let node = Node::start();
-    commits::members_and_others_commit_as_kafka_has_it(&node.address());
+    commits::commit_validation_matches_kafka(&node.address());
     commits::negative_offsets_are_kept(&node.address());
-    commits::producers_begin_anew_as_kafka_has_it(&node.address());
+    commits::producer_reinitialization_matches_kafka(&node.address());
     python::run("assigned.py", &[&node.address()]);
 }
 
@@ -163,8 +163,8 @@ fn a_restarted_node_does_not_wait_for_members_that_had_left() {
     let mut node = Node::start();
     python::run_with("leaves.py", &[&node.address()], |_| {
         let mut child = node.child.take().expect("it runs");
-        let told = std::process::Command::new("kill").arg(child.id().to_string()).status();
-        assert!(told.is_ok_and(|told| told.success()) && child.wait().expect("it ends").success());
+        let result = std::process::Command::new("kill").arg(child.id().to_string()).status();
+        assert!(result.is_ok_and(|result| result.success()) && child.wait().expect("it ends").success());
         node.serve();
     });
 }
@@ -226,9 +226,9 @@ async fn late_transactional_requests_have_no_effect() {
         client(&node).await.admin().create_topic(NewTopic::new(topic).partitions(1)).await.expect("created");
     }
     tokio::task::spawn_blocking(move || {
-        late::what_is_late_is_no_part_of_the_next_transaction(&node.address(), "late");
-        late::what_was_given_up_is_told_once(&node.address(), "given-up");
-        late::nobody_tears_a_transaction(&node.address(), "torn");
+        late::late_write_is_not_part_of_the_next_transaction(&node.address(), "late");
+        late::aborted_transaction_is_reported_once(&node.address(), "given-up");
+        late::external_markers_cannot_break_atomicity(&node.address(), "torn");
     })
     .await
     .expect("it ends");
@@ -244,7 +244,7 @@ async fn native_clients_read_what_transactions_of_kafka_have_committed() {
 }
 
 /// Returns whether to run the full suite (`make kafka-compat`) instead of the short one.
-fn is_whole() -> bool {
+fn is_full_suite() -> bool {
     std::env::var("KAFKA_COMPAT").is_ok_and(|what| what == "all")
 }
 
@@ -253,7 +253,7 @@ fn is_whole() -> bool {
 fn kafka_streams_counts_exactly_once_over_a_kill() {
     let mut node = Node::start();
     let dir = tempfile::tempdir().expect("a directory");
-    for n in 0..if is_whole() { 5 } else { 1 } {
+    for n in 0..if is_full_suite() { 5 } else { 1 } {
         let at = dir.path().join(n.to_string()).display().to_string();
         java::STREAMS.run_with("WordCount", &[&node.address(), &format!("words-{n}"), &at, "1"], |_| {
             node.kill();
@@ -265,15 +265,15 @@ fn kafka_streams_counts_exactly_once_over_a_kill() {
 /// One of three nodes is killed during a transactional consume-transform-produce loop. Each record must appear in the output once and in order. Then every client's transaction tests run on the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_outlive_a_node() {
-    let (mut nodes, servers, admin) = three().await;
+    let (mut nodes, servers, admin) = three_node_cluster().await;
     let servers = servers.join(",");
     // The full suite uses twice as many records and kills each node three times.
-    let (times, records) = if is_whole() { (3, "3000") } else { (1, "1500") };
+    let (times, records) = if is_full_suite() { (3, "3000") } else { (1, "1500") };
     for n in 0..times * nodes.len() {
         let victim = &mut nodes[n % 3];
         python::run_with("exactly_once.py", &[&servers, &format!("once-{n}"), records], |_| victim.kill());
         victim.serve();
-        whole(&admin).await;
+        wait_fully_replicated(&admin).await;
     }
     java::CLIENT.run("Transactions", &[&servers, "java", "3"]);
     for program in ["transactions.py", "kafka_python_transactions.py", "aiokafka_transactions.py"] {
@@ -284,8 +284,8 @@ async fn transactions_outlive_a_node() {
 /// kcat, current librdkafka, and Java with both group protocols run while three nodes are killed in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_outlive_nodes() {
-    let (mut nodes, servers, client) = three().await;
-    outlive::all_clients(&mut nodes, &servers.join(","), &client, is_whole()).await;
+    let (mut nodes, servers, client) = three_node_cluster().await;
+    outlive::all_clients(&mut nodes, &servers.join(","), &client, is_full_suite()).await;
 }
 
 #[test]
@@ -316,10 +316,10 @@ fn kafka_connect_copies_files_and_resumes() {
 /// Kills the group coordinator of a three-node cluster, once per group protocol. Consumption continues with no rebalance, loss or duplicates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_survives_coordinator_failure() {
-    let (mut nodes, servers, _) = three().await;
+    let (mut nodes, servers, _) = three_node_cluster().await;
     for sort in ["classic", "consumer"] {
-        python::run_with("failover.py", &[&servers.join(","), sort], |said| {
-            let coordinator: usize = said.parse().expect("the number of a node");
+        python::run_with("failover.py", &[&servers.join(","), sort], |line| {
+            let coordinator: usize = line.parse().expect("the number of a node");
             nodes[coordinator - 1].kill();
         });
         nodes.iter_mut().filter(|node| node.child.is_none()).for_each(Node::serve);
@@ -336,13 +336,13 @@ async fn group_survives_coordinator_failure() {
 async fn leader_epochs_are_reported_and_checked() {
     let node = Node::start();
     client(&node).await.admin().create_topic(NewTopic::new("alone").partitions(1)).await.expect("created");
-    tokio::task::spawn_blocking(move || epochs::of_a_node_that_is_alone(&node.address(), "alone")).await.expect("it ends");
+    tokio::task::spawn_blocking(move || epochs::single_node_has_one_epoch(&node.address(), "alone")).await.expect("it ends");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_catalog_change_is_retried_on_the_next_leader() {
-    let (nodes, servers, _) = three().await;
-    doubt::a_leader_that_dies_leaves_no_doubt(nodes, &servers);
+    let (nodes, servers, _) = three_node_cluster().await;
+    controller_failover::forwarded_changes_survive_leader_failure(nodes, &servers);
 }
 
 /// Kills the leader in a three-node cluster.
@@ -350,22 +350,22 @@ async fn forwarded_catalog_change_is_retried_on_the_next_leader() {
 /// All nodes, with or without a replica, report the same leader and epoch. The epoch increases, and each epoch's offset range is known. Clients keep reading; those that resume from an earlier epoch request its end offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
-    let (mut nodes, servers, admin) = three().await;
+    let (mut nodes, servers, admin) = three_node_cluster().await;
     for (topic, replicas) in [("everywhere", 3), ("somewhere", 1)] {
         admin.admin().create_topic(NewTopic::new(topic).partitions(1).replication(replicas)).await.expect("created");
     }
     for topic in ["everywhere", "somewhere", "__consumer_offsets"] {
-        let all: Vec<(i32, i32)> = servers.iter().map(|server| epochs::At::new(server, topic).leader()).collect();
-        assert!(all.iter().all(|told| *told == all[0] && told.1 > 0), "{topic}: {all:?}");
+        let all: Vec<(i32, i32)> = servers.iter().map(|server| epochs::PartitionClient::new(server, topic).leader()).collect();
+        assert!(all.iter().all(|result| *result == all[0] && result.1 > 0), "{topic}: {all:?}");
     }
     admin.admin().delete_topic("somewhere", false).await.expect("deleted");
-    let before = epochs::At::new(&servers[0], "everywhere").leader();
-    epochs::At::new(&servers[before.0 as usize - 1], "everywhere").produce(5);
+    let before = epochs::PartitionClient::new(&servers[0], "everywhere").leader();
+    epochs::PartitionClient::new(&servers[before.0 as usize - 1], "everywhere").produce(5);
     nodes[before.0 as usize - 1].kill();
     let rest: Vec<&String> = servers.iter().enumerate().filter(|(n, _)| *n as i32 + 1 != before.0).map(|(_, server)| server).collect();
-    let told: Vec<(i32, i32)> = rest.iter().map(|server| epochs::At::new(server, "everywhere").leader_after(before)).collect();
-    assert_eq!(told[0], told[1]);
-    let (now, mut at) = (told[0], epochs::At::new(&servers[told[0].0 as usize - 1], "everywhere"));
+    let result: Vec<(i32, i32)> = rest.iter().map(|server| epochs::PartitionClient::new(server, "everywhere").leader_after(before)).collect();
+    assert_eq!(result[0], result[1]);
+    let (now, mut at) = (result[0], epochs::PartitionClient::new(&servers[result[0].0 as usize - 1], "everywhere"));
     at.produce(3);
     let ((_, old), (_, new)) = (before, now);
     assert_eq!(at.fetch(0, new, -1), (epochs::NONE, (-1, -1), [vec![old; 5], vec![new; 3]].concat()));
@@ -377,35 +377,35 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
     assert_eq!(at.end_of(new - 1, new), (epochs::NONE, old, 5), "the latest epoch up to the requested one");
     assert_eq!(at.fetch(6, new, old), (epochs::NONE, (old, 5), vec![]), "no record of that epoch was there");
     assert_eq!(at.fetch(5, new, old), (epochs::NONE, (-1, -1), vec![new; 3]));
-    assert_eq!(at.now, (-1, -1), "no leader hint on success");
+    assert_eq!(at.current_leader, (-1, -1), "no leader hint on success");
     let other = rest.iter().find(|server| ***server != servers[now.0 as usize - 1]).expect("there are two");
-    let mut follower = epochs::At::new(other, "everywhere");
+    let mut follower = epochs::PartitionClient::new(other, "everywhere");
     assert_eq!(follower.end_of(old, new).0, epochs::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(follower.fetch(0, new, -1).0, epochs::NOT_LEADER_OR_FOLLOWER);
-    assert_eq!(follower.now, now, "the follower returns a leader hint");
-    ids::who_leads_is_told(other, "everywhere", now, &servers[now.0 as usize - 1]);
+    assert_eq!(follower.current_leader, now, "the follower returns a leader hint");
+    ids::follower_returns_leader_hint(other, "everywhere", now, &servers[now.0 as usize - 1]);
     // A restarted node learns the new epoch, and epochs survive a restart of all nodes.
     nodes[before.0 as usize - 1].serve();
-    whole(&admin).await;
-    let again = epochs::At::new(&servers[before.0 as usize - 1], "everywhere").leader();
+    wait_fully_replicated(&admin).await;
+    let again = epochs::PartitionClient::new(&servers[before.0 as usize - 1], "everywhere").leader();
     assert!(again.1 >= new, "{again:?} after {now:?}");
     nodes.iter_mut().for_each(Node::kill);
     let started: Vec<_> = nodes.iter_mut().map(Node::launch).collect();
-    started.iter().for_each(|said| drop(said.recv_timeout(Duration::from_secs(60)).expect("it starts")));
+    started.iter().for_each(|line| drop(line.recv_timeout(Duration::from_secs(60)).expect("it starts")));
     let admin = client(&nodes[0]).await;
-    whole(&admin).await;
-    let told = epochs::At::new(&servers[0], "everywhere").leader_after((-1, new));
-    assert!(told.1 > new);
+    wait_fully_replicated(&admin).await;
+    let result = epochs::PartitionClient::new(&servers[0], "everywhere").leader_after((-1, new));
+    assert!(result.1 > new);
     // Try all nodes, since leadership may be moving to the preferred leader.
     let ends = [old, new].map(|epoch| {
-        let mut asked = servers.iter().cycle().take(3 * 1_000).map(|server| epochs::At::new(server, "everywhere").end_of(epoch, -1));
-        asked.find(|told| told.0 == epochs::NONE).expect("a leader")
+        let mut responses = servers.iter().cycle().take(3 * 1_000).map(|server| epochs::PartitionClient::new(server, "everywhere").end_of(epoch, -1));
+        responses.find(|result| result.0 == epochs::NONE).expect("a leader")
     });
     assert_eq!(ends, [(epochs::NONE, old, 5), (epochs::NONE, new, 8)], "epoch end offsets survive a restart");
     for client in ["java", "librdkafka"] {
         let mut gone = 0;
-        let mut kill = |said: &str| {
-            gone = said.parse::<usize>().expect("the number of a node") - 1;
+        let mut kill = |line: &str| {
+            gone = line.parse::<usize>().expect("the number of a node") - 1;
             nodes[gone].kill();
         };
         match client {
@@ -413,7 +413,7 @@ async fn leader_epoch_increases_on_failover_and_clients_keep_reading() {
             _ => python::run_with("epochs.py", &[&servers.join(",")], &mut kill),
         }
         nodes[gone].serve();
-        whole(&admin).await;
+        wait_fully_replicated(&admin).await;
     }
 }
 
@@ -425,7 +425,7 @@ async fn recreated_topic_has_a_new_id() {
     let make = async || admin.admin().create_topic(NewTopic::new("again").partitions(1)).await.expect("created");
     make().await;
     tokio::task::block_in_place(|| {
-        ids::one_made_anew_is_another(&node.address(), "again", || {
+        ids::old_id_does_not_match_recreated_topic(&node.address(), "again", || {
             tokio::runtime::Handle::current().block_on(async {
                 admin.admin().delete_topic("again", false).await.expect("deleted");
                 make().await;
@@ -439,7 +439,7 @@ async fn recreated_topic_has_a_new_id() {
 async fn fetch_sessions_return_only_changes() {
     let node = Node::start();
     client(&node).await.admin().create_topic(NewTopic::new("kept").partitions(3)).await.expect("created");
-    tokio::task::spawn_blocking(move || sessions::what_has_changed_is_told(&node.address(), "kept")).await.expect("it ends");
+    tokio::task::spawn_blocking(move || sessions::only_changes_are_returned(&node.address(), "kept")).await.expect("it ends");
 }
 
 /// The Java client reads 200 partitions in a fetch session. Its requests stay small, and it continues after the session is lost with the connection.
@@ -467,17 +467,17 @@ async fn kip_848_assignment_stays_exclusive_under_churn() {
     client(&node).await.admin().create_topic(NewTopic::new("wide").partitions(PARTITIONS)).await.expect("created");
     let mut raw = Raw::connect(&node.address());
     let named = MetadataRequestTopic::default().with_name(Some(TopicName(StrBytes::from_static_str("wide"))));
-    let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![named]))).expect("a response");
-    let topic_id = told.topics[0].topic_id;
+    let result = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![named]))).expect("a response");
+    let topic_id = result.topics[0].topic_id;
     assert!(!topic_id.is_nil());
     // Lookup by ID finds the topic, and fails for an unknown ID.
     let by_id = |id| MetadataRequestTopic::default().with_topic_id(id).with_name(None);
-    let strange = TryFrom::try_from(vec![7; 16]).expect("sixteen bytes");
-    let told = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(strange)]))).expect("a response");
-    assert_eq!(told.topics[0].name.as_ref().map(|name| name.as_str()), Some("wide"));
-    assert_eq!(told.topics[0].partitions.len(), PARTITIONS as usize);
-    assert_eq!((told.topics[1].error_code, &told.topics[1].name), (100, &None));
-    tokio::task::spawn_blocking(move || crowd::run(&node, "wide", PARTITIONS, Sort::Consumer(topic_id.into_bytes())))
+    let unknown_id = TryFrom::try_from(vec![7; 16]).expect("sixteen bytes");
+    let result = raw.call(12, &MetadataRequest::default().with_topics(Some(vec![by_id(topic_id), by_id(unknown_id)]))).expect("a response");
+    assert_eq!(result.topics[0].name.as_ref().map(|name| name.as_str()), Some("wide"));
+    assert_eq!(result.topics[0].partitions.len(), PARTITIONS as usize);
+    assert_eq!((result.topics[1].error_code, &result.topics[1].name), (100, &None));
+    tokio::task::spawn_blocking(move || churn::run(&node, "wide", PARTITIONS, GroupProtocol::Consumer(topic_id.into_bytes())))
         .await
         .expect("it ends");
 }
@@ -486,7 +486,7 @@ async fn kip_848_assignment_stays_exclusive_under_churn() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn classic_assignment_stays_exclusive_under_churn() {
     let node = Node::start();
-    tokio::task::spawn_blocking(move || crowd::run(&node, "wide", 200, Sort::Classic)).await.expect("it ends");
+    tokio::task::spawn_blocking(move || churn::run(&node, "wide", 200, GroupProtocol::Classic)).await.expect("it ends");
 }
 
 /// A kcat group resumes after the node is killed, and the native client sees its committed offsets.
@@ -502,7 +502,7 @@ async fn kcat_group_resumes_after_a_kill() {
     kcat.produce(&["-t", "numbers"], "100\n101\n");
     assert_eq!(kcat.group("cats", &["numbers"]), "100\n101\n");
     let described = client(&node).await.admin().describe_group("cats").await.expect("the group has committed offsets");
-    assert_eq!(described.positions.iter().filter_map(|at| at.position.as_ref()).map(|p| p.offset).sum::<u64>(), 102);
+    assert_eq!(described.offsets.iter().filter_map(|at| at.position.as_ref()).map(|p| p.offset).sum::<u64>(), 102);
 }
 
 /// Responses are in request order, even if the requests arrive one byte at a time.
@@ -533,7 +533,7 @@ fn responses_are_in_request_order() {
 #[test]
 fn malformed_request_closes_only_its_connection() {
     let node = Node::start();
-    let mut beside = Raw::connect(&node.address());
+    let mut bystander = Raw::connect(&node.address());
     let hello = raw::api_versions(1, 3);
     let frames: Vec<(&str, Vec<u8>)> = vec![
         ("no length", [&[0, 0, 0, 0][..], &hello[4..]].concat()),
@@ -554,8 +554,8 @@ fn malformed_request_closes_only_its_connection() {
         assert_eq!(raw.receive().map(|(number, _)| number), Some(1), "{what}");
         raw.send(&bytes);
         assert!(raw.receive().is_none(), "{what}: the connection was not closed");
-        beside.send(&raw::api_versions(5, 3));
-        assert_eq!(beside.receive().map(|(number, _)| number), Some(5), "{what}: others are served");
+        bystander.send(&raw::api_versions(5, 3));
+        assert_eq!(bystander.receive().map(|(number, _)| number), Some(5), "{what}: others are served");
     }
     // Clients that stall mid-request and then disconnect do not block others.
     let began = Instant::now();
@@ -566,8 +566,8 @@ fn malformed_request_closes_only_its_connection() {
             raw
         })
         .collect();
-    beside.send(&raw::metadata(6));
-    assert_eq!(beside.receive().map(|(number, _)| number), Some(6));
+    bystander.send(&raw::metadata(6));
+    assert_eq!(bystander.receive().map(|(number, _)| number), Some(6));
     drop(silent);
     assert!(began.elapsed() < Duration::from_secs(30));
 }
@@ -581,19 +581,19 @@ fn all_clients_support_tls() {
 /// Java, on three nodes with ACLs.
 #[test]
 fn users_are_authorized_by_acls() {
-    secure::users_have_rights();
+    secure::acls_are_enforced();
 }
 
 /// Java, Debian's librdkafka and the CLI.
 #[test]
 fn clients_authenticate_with_certificates() {
-    secure::certificates_say_who_clients_are();
+    secure::certificate_authentication();
 }
 
 /// The Kafka clients with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN.
 #[test]
 fn all_clients_authenticate_with_sasl() {
-    secure::clients_show_who_they_are();
+    secure::sasl_authentication();
 }
 
 /// Batch headers are not trusted: records are validated before they are acknowledged.

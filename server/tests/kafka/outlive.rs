@@ -5,7 +5,7 @@ use crate::{
     kcat::{self, Kcat},
     node::Node,
     python::{self, Running},
-    whole,
+    wait_fully_replicated,
 };
 use millpond_client::{Client, NewTopic};
 use std::{
@@ -22,11 +22,11 @@ use std::{
 };
 
 /// Downtime of each node, and the pause before the next kill.
-const GONE: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 /// Interval between lines produced by kcat.
-const EVERY: Duration = Duration::from_millis(10);
+const LINE_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for consuming all produced records.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const TOPIC: &str = "outlive-kcat";
 const PARTITIONS: u32 = 6;
 /// Number of lines that Kafka Connect copies, one every `PAUSE_MS`.
@@ -34,9 +34,9 @@ const LINES: &str = "5000";
 const PAUSE_MS: &str = "10";
 
 /// A child process that is terminated on drop.
-struct Ended(Child);
+struct ChildGuard(Child);
 
-impl Drop for Ended {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         // Use SIGTERM, which `timeout` forwards to its child. The process may already have exited.
         let _ = Command::new("kill").arg(self.0.id().to_string()).status();
@@ -45,15 +45,15 @@ impl Drop for Ended {
 }
 
 /// A kcat producer and a group of two kcat consumers.
-struct KcatAtWork {
+struct KcatWorkload {
     kcat: Kcat,
     stop: Arc<AtomicBool>,
     writing: Option<JoinHandle<usize>>,
     dir: tempfile::TempDir,
-    readers: Vec<Ended>,
+    readers: Vec<ChildGuard>,
 }
 
-impl KcatAtWork {
+impl KcatWorkload {
     fn begin(servers: &str) -> Self {
         let (kcat, stop) = (Kcat::new(servers), Arc::new(AtomicBool::new(false)));
         let mut writer = kcat.command("-P", &["-t", TOPIC, "-X", "enable.idempotence=true"]).spawn().expect("it is installed");
@@ -64,7 +64,7 @@ impl KcatAtWork {
             while !until.load(Ordering::Relaxed) {
                 writeln!(lines, "{count}").expect("it reads");
                 count += 1;
-                thread::sleep(EVERY);
+                thread::sleep(LINE_INTERVAL);
             }
             drop(lines);
             kcat::succeeded(writer.wait_with_output().expect("it ends"));
@@ -75,7 +75,7 @@ impl KcatAtWork {
             let file = |what: &str| Stdio::from(File::create(dir.path().join(format!("{n}.{what}"))).expect("a file"));
             let args = [TOPIC, TOPIC, "-q", "-u", "-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=10000"];
             let mut command = kcat.command("-G", &args);
-            Ended(command.stdout(file("out")).stderr(file("err")).spawn().expect("it is installed"))
+            ChildGuard(command.stdout(file("out")).stderr(file("err")).spawn().expect("it is installed"))
         };
         let readers = (0..2).map(reader).collect();
         Self { kcat, stop, writing: Some(writing), dir, readers }
@@ -92,16 +92,16 @@ impl KcatAtWork {
     fn finish(mut self) {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.writing.take().expect("it is waited for once").join().expect("all was acknowledged");
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while self.read() != (0..count).collect() {
             assert!(Instant::now() < end, "{} of {count} are read by the group of kcat", self.read().len());
-            thread::sleep(EVERY * 10);
+            thread::sleep(LINE_INTERVAL * 10);
         }
         let mut found: Vec<usize> = Vec::new();
         for partition in 0..PARTITIONS {
             let part = ["-t", TOPIC, "-p", &partition.to_string()];
-            let told = self.kcat.consume(&[&part[..], &["-f", "%o %T %s\n"]].concat());
-            let lines: Vec<&str> = told.lines().collect();
+            let output = self.kcat.consume(&[&part[..], &["-f", "%o %T %s\n"]].concat());
+            let lines: Vec<&str> = output.lines().collect();
             let value = |line: &str| line.rsplit(' ').next().and_then(|value| value.parse().ok()).expect("a number");
             let values: Vec<usize> = lines.iter().map(|line| value(line)).collect();
             assert!(values.is_sorted(), "partition {partition} is in another order than it was written in");
@@ -127,27 +127,27 @@ impl KcatAtWork {
 /// kafka-python and aiokafka are excluded (see `docs/known-issues.md`). `with_all` adds Kafka Streams and Connect.
 pub(crate) async fn all_clients(nodes: &mut [Node], servers: &str, client: &Client, with_all: bool) {
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication(3)).await.expect("created");
-    let kcat = KcatAtWork::begin(servers);
+    let kcat = KcatWorkload::begin(servers);
     let mut others: Vec<Running> =
-        vec![java::CLIENT.begin("Outlive", &[servers, "classic"]), java::CLIENT.begin("Outlive", &[servers, "consumer"])];
-    others.push(python::begin("outlive.py", &["confluent", servers]));
+        vec![java::CLIENT.spawn("Outlive", &[servers, "classic"]), java::CLIENT.spawn("Outlive", &[servers, "consumer"])];
+    others.push(python::spawn("outlive.py", &["confluent", servers]));
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     if with_all {
         let [counts, copies] = dirs.each_ref().map(|dir| dir.path().display().to_string());
-        others.push(java::STREAMS.begin("WordCount", &[servers, "outlive", &counts, "3"]));
-        others.push(java::TOOLS.begin("Connect", &[servers, &copies, "0", LINES, PAUSE_MS]));
+        others.push(java::STREAMS.spawn("WordCount", &[servers, "outlive", &counts, "3"]));
+        others.push(java::TOOLS.spawn("Connect", &[servers, &copies, "0", LINES, PAUSE_MS]));
     }
     for other in &mut others {
-        other.awaits("go");
+        other.expect_line("go");
     }
     for node in nodes {
         node.kill();
-        tokio::time::sleep(GONE).await;
+        tokio::time::sleep(DOWNTIME).await;
         node.serve();
-        whole(client).await;
-        tokio::time::sleep(GONE).await;
+        wait_fully_replicated(client).await;
+        tokio::time::sleep(DOWNTIME).await;
     }
-    others.iter_mut().for_each(Running::tell);
+    others.iter_mut().for_each(Running::resume);
     others.into_iter().for_each(Running::finish);
     kcat.finish();
 }

@@ -11,13 +11,13 @@ use std::{
 /// Pinned client versions. confluent-kafka bundles a current librdkafka.
 const CLIENTS: [&str; 3] = ["confluent-kafka==2.16.1", "kafka-python==3.0.12", "aiokafka==0.14.0"];
 /// Timeout of one program, in seconds.
-const PATIENCE: &str = "180";
+const TIMEOUT_SECS: &str = "180";
 
 fn environment() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("kafka-clients")
 }
 
-pub(crate) fn done(what: &str, output: Output) {
+pub(crate) fn assert_success(what: &str, output: Output) {
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{what}: {out}{err}");
 }
@@ -29,96 +29,96 @@ fn install() {
         let made = Command::new("python3").args(["-m", "venv"]).arg(environment()).output();
         if !made.is_ok_and(|made| made.status.success()) {
             let script = "set -e; s=; [ \"$(id -u)\" -eq 0 ] || s=sudo; $s apt-get update -qq; DEBIAN_FRONTEND=noninteractive $s apt-get install -y -qq python3-venv";
-            done("install python3-venv", Command::new("sh").args(["-c", script]).output().expect("a shell"));
-            done("make an environment", Command::new("python3").args(["-m", "venv"]).arg(environment()).output().expect("python3"));
+            assert_success("install python3-venv", Command::new("sh").args(["-c", script]).output().expect("a shell"));
+            assert_success("make an environment", Command::new("python3").args(["-m", "venv"]).arg(environment()).output().expect("python3"));
         }
         let pip = ["-m", "pip", "install", "-q", "--disable-pip-version-check"];
-        done("install clients", Command::new(python).args(pip).args(CLIENTS).output().expect("it is there"));
+        assert_success("install clients", Command::new(python).args(pip).args(CLIENTS).output().expect("it is there"));
     });
 }
 
 /// Runs a program from `clients/` and asserts that it succeeds.
 pub(crate) fn run(program: &str, args: &[&str]) {
-    done(program, command(program, args).output().expect("timeout is there"));
+    assert_success(program, command(program, args).output().expect("timeout is there"));
 }
 
 /// Like `run`, but calls `meanwhile` when the program prints a line and then lets the program resume.
 pub(crate) fn run_with(program: &str, args: &[&str], meanwhile: impl FnOnce(&str)) {
-    done_with(program, &mut command(program, args), meanwhile);
+    run_command_with(program, &mut command(program, args), meanwhile);
 }
 
 /// Runs a command and calls `meanwhile` with its first line of output.
-pub(crate) fn done_with(program: &str, command: &mut Command, meanwhile: impl FnOnce(&str)) {
-    let mut running = Running::begin(program, command);
-    let said = running.says();
-    if !said.is_empty() {
-        meanwhile(&said);
-        running.tell();
+pub(crate) fn run_command_with(program: &str, command: &mut Command, meanwhile: impl FnOnce(&str)) {
+    let mut running = Running::spawn(program, command);
+    let stdout = running.read_line();
+    if !stdout.is_empty() {
+        meanwhile(&stdout);
+        running.resume();
     }
     running.finish();
 }
 
 /// Starts a program in the background.
-pub(crate) fn begin(program: &str, args: &[&str]) -> Running {
-    Running::begin(program, &mut command(program, args))
+pub(crate) fn spawn(program: &str, args: &[&str]) -> Running {
+    Running::spawn(program, &mut command(program, args))
 }
 
 /// A running program that is terminated on drop.
 pub(crate) struct Running {
     name: String,
     child: Child,
-    said: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
     /// Thread that drains stderr, so that the program never blocks on it.
-    complaints: Option<JoinHandle<String>>,
+    errors: Option<JoinHandle<String>>,
 }
 
 impl Running {
-    pub(crate) fn begin(name: &str, command: &mut Command) -> Self {
+    pub(crate) fn spawn(name: &str, command: &mut Command) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("timeout is there");
-        let said = BufReader::new(child.stdout.take().expect("piped"));
+        let stdout = BufReader::new(child.stdout.take().expect("piped"));
         let mut stderr = child.stderr.take().expect("piped");
-        let complaints = thread::spawn(move || {
+        let errors = thread::spawn(move || {
             let mut all = Vec::new();
             stderr.read_to_end(&mut all).expect("it can be read");
             String::from_utf8_lossy(&all).into_owned()
         });
-        Self { name: name.to_owned(), child, said, complaints: Some(complaints) }
+        Self { name: name.to_owned(), child, stdout, errors: Some(errors) }
     }
 
     /// Returns the next line of output, or an empty string at EOF.
-    pub(crate) fn says(&mut self) -> String {
+    pub(crate) fn read_line(&mut self) -> String {
         let mut line = String::new();
-        self.said.read_line(&mut line).expect("a line or EOF");
+        self.stdout.read_line(&mut line).expect("a line or EOF");
         line.trim().to_owned()
     }
 
     /// Signals the waiting program to resume.
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn resume(&mut self) {
         // If the program has exited, `finish` reports the reason.
         let _ = self.child.stdin.as_mut().expect("piped").write_all(b"done\n");
     }
 
     /// Asserts that the next line of output is `line`. If the program fails instead, panics with its output.
-    pub(crate) fn awaits(&mut self, line: &str) {
-        let said = self.says();
-        if said != line {
-            self.ended();
-            panic!("{} printed {said:?}, expected {line:?}", self.name);
+    pub(crate) fn expect_line(&mut self, line: &str) {
+        let stdout = self.read_line();
+        if stdout != line {
+            self.wait_for_exit();
+            panic!("{} printed {stdout:?}, expected {line:?}", self.name);
         }
     }
 
     /// Waits for the program to exit and asserts that it succeeded.
     pub(crate) fn finish(mut self) {
-        self.ended();
+        self.wait_for_exit();
     }
 
-    fn ended(&mut self) {
+    fn wait_for_exit(&mut self) {
         let mut out = String::new();
-        self.said.read_to_string(&mut out).expect("text");
+        self.stdout.read_to_string(&mut out).expect("text");
         let status = self.child.wait().expect("it ends");
-        let complaints = self.complaints.take().map(|read| read.join().expect("it does not panic")).unwrap_or_default();
-        assert!(status.success(), "{}: {out}{complaints}", self.name);
-        println!("{}: {}", self.name, complaints.lines().last().unwrap_or_default());
+        let errors = self.errors.take().map(|read| read.join().expect("it does not panic")).unwrap_or_default();
+        assert!(status.success(), "{}: {out}{errors}", self.name);
+        println!("{}: {}", self.name, errors.lines().last().unwrap_or_default());
     }
 }
 
@@ -136,6 +136,6 @@ fn command(program: &str, args: &[&str]) -> Command {
     install();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kafka/clients").join(program);
     let mut command = Command::new("timeout");
-    command.arg(PATIENCE).arg(environment().join("bin/python")).arg(script).args(args);
+    command.arg(TIMEOUT_SECS).arg(environment().join("bin/python")).arg(script).args(args);
     command
 }

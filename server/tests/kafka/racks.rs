@@ -1,6 +1,6 @@
 //! Rack-aware fetching from followers (KIP-392).
 
-use crate::{client, node::Node, python, raw::Raw, whole};
+use crate::{client, node::Node, python, raw::Raw, wait_fully_replicated};
 use kafka_protocol::{
     messages::{
         BrokerId, FetchRequest, TopicName,
@@ -19,8 +19,8 @@ fn fetch(server: &str, rack: &'static str, partition: u32) -> (i16, i32, usize) 
     let topic = FetchTopic::default().with_topic(TopicName(StrBytes::from_static_str("near"))).with_partitions(vec![wanted]);
     let request = FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(100).with_min_bytes(1).with_max_bytes(1 << 20);
     let request = request.with_session_epoch(-1).with_topics(vec![topic]).with_rack_id(StrBytes::from_static_str(rack));
-    let answer = Raw::connect(server).call(VERSION, &request).expect("a response");
-    let found = &answer.responses[0].partitions[0];
+    let response = Raw::connect(server).call(VERSION, &request).expect("a response");
+    let found = &response.responses[0].partitions[0];
     (found.error_code, found.preferred_read_replica.0, found.records.as_ref().map_or(0, bytes::Bytes::len))
 }
 
@@ -28,14 +28,14 @@ fn fetch(server: &str, rack: &'static str, partition: u32) -> (i16, i32, usize) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
     const NOT_LEADER: i16 = 6;
-    let mut nodes = vec![Node::standing("a", None)];
+    let mut nodes = vec![Node::start_in_rack("a", None)];
     for rack in ["b", "c"] {
         let seed = nodes[0].address();
-        nodes.push(Node::standing(rack, Some(seed)));
+        nodes.push(Node::start_in_rack(rack, Some(seed)));
     }
     let servers: Vec<String> = nodes.iter().map(Node::address).collect();
     let client = client(&nodes[0]).await;
-    whole(&client).await;
+    wait_fully_replicated(&client).await;
     client.admin().create_topic(NewTopic::new("near").partitions(PARTITIONS).replication(3)).await.expect("created");
     let producer = client.producer().build().await.expect("built");
     for n in 0..6_000 {
@@ -43,10 +43,10 @@ async fn clients_fetch_from_their_rack_and_fall_back_to_the_leader() {
         producer.send(ProducerRecord::to("near").key(text.as_bytes()).value(text.as_bytes())).await.expect("sent");
     }
     producer.close().await.expect("delivered");
-    whole(&client).await;
+    wait_fully_replicated(&client).await;
 
-    let is = client.metadata(&["near"]).await.expect("metadata");
-    let leads = |p: u32| is.endpoints[is.topics[0].partitions[p as usize].endpoint as usize].node_id;
+    let metadata = client.metadata(&["near"]).await.expect("metadata");
+    let leads = |p: u32| metadata.endpoints[metadata.topics[0].partitions[p as usize].endpoint as usize].node_id;
     let elsewhere: Vec<u32> = (0..PARTITIONS).filter(|p| leads(*p) != 3).collect();
     assert!(elsewhere.len() >= 2, "three nodes lead six partitions");
     for p in elsewhere {

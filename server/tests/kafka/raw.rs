@@ -11,14 +11,14 @@ use std::{
     time::Duration,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Raw(TcpStream);
 
 impl Raw {
     pub(crate) fn connect(server: &str) -> Self {
         let socket = TcpStream::connect(server).expect("it listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("set");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("set");
         socket.set_nodelay(true).expect("set");
         Self(socket)
     }
@@ -38,38 +38,38 @@ impl Raw {
         }
         let mut frame = vec![0; u32::from_be_bytes(len) as usize];
         self.0.read_exact(&mut frame).ok()?;
-        let number = i32::from_be_bytes(frame[..4].try_into().expect("four bytes"));
-        Some((number, frame.split_off(4)))
+        let correlation_id = i32::from_be_bytes(frame[..4].try_into().expect("four bytes"));
+        Some((correlation_id, frame.split_off(4)))
     }
 }
 
 impl Raw {
     /// Sends a `kafka_protocol` request and returns its response, or `None` if the connection is closed.
     pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
-        const NUMBER: i32 = 4711;
+        const CORRELATION_ID: i32 = 4711;
         let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
-        let header = header.with_correlation_id(NUMBER).with_client_id(Some(StrBytes::from_static_str("test")));
+        let header = header.with_correlation_id(CORRELATION_ID).with_client_id(Some(StrBytes::from_static_str("test")));
         let mut frame = BytesMut::new();
         header.encode(&mut frame, R::header_version(version)).expect("a header");
         request.encode(&mut frame, version).expect("a request of this version");
         self.send(&[&(frame.len() as u32).to_be_bytes()[..], &frame].concat());
-        let (number, body) = self.receive()?;
-        assert_eq!(number, NUMBER);
+        let (correlation_id, body) = self.receive()?;
+        assert_eq!(correlation_id, CORRELATION_ID);
         // Skip the empty tagged fields of a flexible header.
         let tags = usize::from(<R::Response as HeaderVersion>::header_version(version) > 0);
         let mut body = Bytes::from(body).slice(tags..);
-        let answer = R::Response::decode(&mut body, version).expect("an answer of this version");
+        let response = R::Response::decode(&mut body, version).expect("an answer of this version");
         assert!(body.is_empty(), "{} bytes follow", body.len());
-        Some(answer)
+        Some(response)
     }
 }
 
 /// A request with a header of version 1 and this body.
-pub(crate) fn request(number: i32, key: i16, version: i16, body: &[u8]) -> Vec<u8> {
+pub(crate) fn request(correlation_id: i32, key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     frame.extend(key.to_be_bytes());
     frame.extend(version.to_be_bytes());
-    frame.extend(number.to_be_bytes());
+    frame.extend(correlation_id.to_be_bytes());
     frame.extend(4_i16.to_be_bytes());
     frame.extend(b"test");
     frame.extend(body);
@@ -77,11 +77,11 @@ pub(crate) fn request(number: i32, key: i16, version: i16, body: &[u8]) -> Vec<u
 }
 
 /// Encodes an ApiVersions request with a flexible header, for version 3 or later (including unknown versions).
-pub(crate) fn api_versions(number: i32, version: i16) -> Vec<u8> {
-    request(number, 18, version, &[0, 5, b't', b'e', b's', b't', 2, b'1', 0])
+pub(crate) fn api_versions(correlation_id: i32, version: i16) -> Vec<u8> {
+    request(correlation_id, 18, version, &[0, 5, b't', b'e', b's', b't', 2, b'1', 0])
 }
 
 /// Metadata of no topic at all.
-pub(crate) fn metadata(number: i32) -> Vec<u8> {
-    request(number, 3, 4, &[0, 0, 0, 0, 0])
+pub(crate) fn metadata(correlation_id: i32) -> Vec<u8> {
+    request(correlation_id, 3, 4, &[0, 0, 0, 0, 0])
 }

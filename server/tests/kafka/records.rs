@@ -1,6 +1,6 @@
 //! Batch validation matches Apache Kafka 4.1. Every case below was run against both servers.
 
-use crate::{epochs::At, raw::Raw};
+use crate::{epochs::PartitionClient, raw::Raw};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     messages::{
@@ -133,7 +133,7 @@ pub(crate) fn a_missing_largest_timestamp_is_computed(server: &str, topic: &'sta
     }
     // Retention runs every second.
     std::thread::sleep(std::time::Duration::from_millis(2_500));
-    let mut at = At::new(server, topic);
+    let mut at = PartitionClient::new(server, topic);
     let offset = |found: (i16, i32, i64)| (found.0, found.2);
     assert_eq!((offset(at.list(-2, -1)), offset(at.list(-1, -1)), offset(at.list(now + 1, -1))), ((NONE, 0), (NONE, 6), (NONE, 1)));
 }

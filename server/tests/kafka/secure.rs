@@ -30,7 +30,7 @@ impl Certificates {
     }
 
     /// Returns the TLS arguments of a node.
-    fn of_node(&self) -> Vec<String> {
+    fn node_args(&self) -> Vec<String> {
         let [cert, key] = ["127.0.0.1.pem", "127.0.0.1.key.pem"].map(|name| self.file(name).display().to_string());
         ["--tls-cert", &cert, "--tls-key", &key, "--tls-node-ca", &self.authority()].map(String::from).into()
     }
@@ -38,8 +38,8 @@ impl Certificates {
     /// Starts a node with these certificates and extra arguments.
     pub(crate) fn serve(&self, seed: Option<&Node>, more: &[&str]) -> Node {
         let mut node = Node::new(seed.map(Node::address), None);
-        node.more = self.of_node();
-        node.more.extend(more.iter().map(|arg| (*arg).to_owned()));
+        node.extra_args = self.node_args();
+        node.extra_args.extend(more.iter().map(|arg| (*arg).to_owned()));
         node.serve();
         node
     }
@@ -61,7 +61,7 @@ impl Certificates {
     }
 
     /// Runs a CLI command with the client certificate `name`, trusting the CA `authority`.
-    fn shown_by(&self, name: &str, authority: &str, args: &[&str]) -> Output {
+    fn run_with_certificate(&self, name: &str, authority: &str, args: &[&str]) -> Output {
         let [cert, key] = [".pem", ".key.pem"].map(|end| self.file(&format!("{name}{end}")).display().to_string());
         let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
         command.args(args).args(["--tls-ca", authority, "--tls-identity", &format!("{cert},{key}")]);
@@ -119,15 +119,15 @@ pub(crate) fn all_clients_speak_tls() {
     assert!(read.lines().count() == 301 && read.lines().any(|line| line == "by kcat"), "{read}");
 
     let clear = Command::new(env!("CARGO_BIN_EXE_millpond")).args(["topic", "list", "--server", &first.address()]).output();
-    assert!(refused(&clear.expect("it was built")).contains("does it want TLS?"));
+    assert!(refused(&clear.expect("it was built")).contains("does it require TLS?"));
     let theirs = Certificates::new();
-    let strange = theirs.command(&first, &["topic", "list"]).output().expect("it was built");
-    assert!(refused(&strange).contains("TLS"));
-    let mut stranger = Node::new(Some(first.address()), None);
-    stranger.more = theirs.of_node();
-    let said = stranger.launch();
-    assert_eq!(said.recv().expect("the process exits"), "", "the node must not join the cluster");
-    assert!(fs::read_to_string(stranger.log()).expect("its log").contains("cannot join the cluster"));
+    let other_ca = theirs.command(&first, &["topic", "list"]).output().expect("it was built");
+    assert!(refused(&other_ca).contains("TLS"));
+    let mut untrusted = Node::new(Some(first.address()), None);
+    untrusted.extra_args = theirs.node_args();
+    let output = untrusted.launch();
+    assert_eq!(output.recv().expect("the process exits"), "", "the node must not join the cluster");
+    assert!(fs::read_to_string(untrusted.log()).expect("its log").contains("cannot join the cluster"));
 }
 
 /// Returns the SASL properties of a Java client for a user.
@@ -140,7 +140,7 @@ fn java_login(certificates: &Certificates, user: &str, password: &str) -> Vec<St
 }
 
 /// Three nodes enforce ACLs: a super user may do everything, and a regular user only what is granted.
-pub(crate) fn users_have_rights() {
+pub(crate) fn acls_are_enforced() {
     let certificates = Certificates::new();
     let more = ["--authenticate", "--authorize", "--super-user", "root"];
     let first = certificates.serve(None, &more);
@@ -163,11 +163,11 @@ pub(crate) fn users_have_rights() {
     assert!(topics("root", dir.path()).contains("secret"));
     assert!(!topics("alice", hers.path()).contains("granted"));
     let delete = certificates.as_user(&first, "alice", &hers.path().join("password"), &["topic", "delete", "granted", "--yes"]).output();
-    assert!(refused(&delete.expect("it was built")).contains("may not do"));
+    assert!(refused(&delete.expect("it was built")).contains("is not authorized for"));
 }
 
 /// Users authenticate with SCRAM, or with PLAIN over TLS. Wrong passwords and unauthenticated requests are rejected.
-pub(crate) fn clients_show_who_they_are() {
+pub(crate) fn sasl_authentication() {
     let certificates = Certificates::new();
     let node = certificates.serve(None, &["--authenticate"]);
     let dir = tempfile::tempdir().expect("a directory");
@@ -200,17 +200,17 @@ pub(crate) fn clients_show_who_they_are() {
         ("PLAIN", "alice", "secret"),
         ("PLAIN", "bob", "secret"),
     ] {
-        let said = refused(&kcat(mechanism, user, password));
-        assert!(said.contains("the name or the password is wrong"), "{mechanism} {user}: {said}");
+        let output = refused(&kcat(mechanism, user, password));
+        assert!(output.contains("the name or the password is wrong"), "{mechanism} {user}: {output}");
     }
     // Unauthenticated clients are not served, and passwords are never accepted over plaintext.
-    let stranger = Command::new("timeout")
+    let untrusted = Command::new("timeout")
         .args(["30", "kcat", "-b", &address, "-L", "-m", "5", "-X", "security.protocol=ssl"])
         .args(["-X", &format!("ssl.ca.location={ca}")])
         .output();
-    refused(&stranger.expect("timeout is there"));
+    refused(&untrusted.expect("timeout is there"));
     let native = Command::new(env!("CARGO_BIN_EXE_millpond")).args(["topic", "list", "--server", &address, "--tls-ca", &ca]).output();
-    assert!(refused(&native.expect("it was built")).contains("has not shown who it is"));
+    assert!(refused(&native.expect("it was built")).contains("is not authenticated"));
     // Native clients authenticate as the same users, and a failed login is reported immediately.
     let ours =
         |user: &str, password: &Path, args: &[&str]| certificates.as_user(&node, user, password, args).output().expect("it was built");
@@ -218,8 +218,8 @@ pub(crate) fn clients_show_who_they_are() {
     let wrong = dir.path().join("wrong");
     fs::write(&wrong, "secret").expect("written");
     for (user, password) in [("alice", &wrong), ("bob", &password)] {
-        let said = refused(&ours(user, password, &["topic", "list"]));
-        assert!(said.contains("the name or the password is wrong"), "{said}");
+        let output = refused(&ours(user, password, &["topic", "list"]));
+        assert!(output.contains("the name or the password is wrong"), "{output}");
     }
     let read = succeeded(&ours("alice", &password, &["consume", "by-plain", "--from-beginning", "-n", "10"]));
     assert_eq!(read.lines().count(), 10, "{read}");
@@ -234,7 +234,7 @@ pub(crate) fn clients_show_who_they_are() {
 const NAME: &str = "Mill, \"pond\" #1";
 
 /// Client certificates map to users, with the same principal names as in Java. Clients without a certificate are rejected. A renewed server certificate is used without a restart.
-pub(crate) fn certificates_say_who_clients_are() {
+pub(crate) fn certificate_authentication() {
     let certificates = Certificates::new();
     let dir = certificates.0.path().display().to_string();
     let make = |args: &[&str]| {
@@ -270,27 +270,27 @@ pub(crate) fn certificates_say_who_clients_are() {
     };
     drop(Kcat::new(&node.address()));
     let [cert, key] = ["boss.pem", "boss.key.pem"].map(|name| certificates.file(name).display().to_string());
-    let shown = [format!("ssl.certificate.location={cert}"), format!("ssl.key.location={key}")];
-    assert_eq!(succeeded(&kcat(&["-X", &shown[0], "-X", &shown[1]])), "certified\n");
+    let identity = [format!("ssl.certificate.location={cert}"), format!("ssl.key.location={key}")];
+    assert_eq!(succeeded(&kcat(&["-X", &identity[0], "-X", &identity[1]])), "certified\n");
     refused(&kcat(&[]));
     // A client certificate does not grant node privileges.
-    let as_node = certificates.shown_by("hers", &certificates.authority(), &["cluster", "status", "--server", &node.address()]);
-    assert!(refused(&as_node).contains("may not do"));
+    let as_node = certificates.run_with_certificate("hers", &certificates.authority(), &["cluster", "status", "--server", &node.address()]);
+    assert!(refused(&as_node).contains("is not authorized for"));
 
-    renewed_certificates_are_shown(&certificates, &node);
+    renewed_certificates_are_reloaded(&certificates, &node);
 }
 
 /// The certificate of a running node is replaced by one of another authority.
-fn renewed_certificates_are_shown(certificates: &Certificates, node: &Node) {
+fn renewed_certificates_are_reloaded(certificates: &Certificates, node: &Node) {
     let theirs = Certificates::new();
-    let list = || certificates.shown_by("boss", &theirs.authority(), &["topic", "list", "--server", &node.address()]);
+    let list = || certificates.run_with_certificate("boss", &theirs.authority(), &["topic", "list", "--server", &node.address()]);
     assert!(refused(&list()).contains("invalid peer certificate"));
     let renew = |name: &str| {
         fs::copy(theirs.file(name), certificates.file(name)).expect("copied");
         let child = node.child.as_ref().expect("it runs").id().to_string();
         assert!(Command::new("kill").args(["-HUP", &child]).status().expect("kill is there").success());
     };
-    let says = |what: &str| {
+    let wait_for_log = |what: &str| {
         let end = Instant::now() + Duration::from_secs(30);
         while !fs::read_to_string(node.log()).expect("its log").contains(what) {
             assert!(Instant::now() < end, "the log does not contain: {what}");
@@ -299,9 +299,9 @@ fn renewed_certificates_are_shown(certificates: &Certificates, node: &Node) {
     };
     // A certificate without its matching key is rejected.
     renew("127.0.0.1.pem");
-    says("the files of TLS are not as they should be");
+    wait_for_log("reloading the TLS files failed");
     assert!(refused(&list()).contains("invalid peer certificate"));
     renew("127.0.0.1.key.pem");
-    says("the files of TLS are new");
+    wait_for_log("TLS files reloaded");
     assert!(succeeded(&list()).contains("hers"));
 }

@@ -1,6 +1,6 @@
 //! Fetch sessions (KIP-227), tested with raw requests.
 
-use crate::{epochs::At, ids::Topic, raw::Raw};
+use crate::{epochs::PartitionClient, ids::Topic, raw::Raw};
 use kafka_protocol::{
     messages::{
         BrokerId, FetchRequest, FetchResponse, TopicName,
@@ -45,17 +45,17 @@ impl Reader {
             ForgottenTopic::default().with_topic(name()).with_topic_id(topic_id).with_partitions(forgotten.to_vec());
             some(!forgotten.is_empty())
         ];
-        let asked =
+        let request =
             FetchRequest::default().with_replica_id(BrokerId(-1)).with_max_wait_ms(wait_ms).with_min_bytes(1).with_max_bytes(1 << 20);
-        let asked = asked.with_session_id(id).with_session_epoch(epoch).with_topics(topics).with_forgotten_topics_data(gone);
-        self.raw.call(self.version, &asked).expect("a response")
+        let request = request.with_session_id(id).with_session_epoch(epoch).with_topics(topics).with_forgotten_topics_data(gone);
+        self.raw.call(self.version, &request).expect("a response")
     }
 }
 
 /// Returns the partitions in a response, and whether each has records.
-fn told(answer: &FetchResponse) -> Vec<(i32, bool)> {
-    assert_eq!(answer.error_code, NONE);
-    let all = answer.responses.iter().flat_map(|topic| &topic.partitions);
+fn partitions_of(response: &FetchResponse) -> Vec<(i32, bool)> {
+    assert_eq!(response.error_code, NONE);
+    let all = response.responses.iter().flat_map(|topic| &topic.partitions);
     all.map(|p| {
         assert_eq!(p.error_code, NONE);
         (p.partition_index, p.records.as_ref().is_some_and(|records| !records.is_empty()))
@@ -63,25 +63,25 @@ fn told(answer: &FetchResponse) -> Vec<(i32, bool)> {
     .collect()
 }
 
-pub(crate) fn what_has_changed_is_told(server: &str, topic: &'static str) {
+pub(crate) fn only_changes_are_returned(server: &str, topic: &'static str) {
     for version in [7, 11, 12, 13, 18] {
         let mut reader = Reader::new(server, topic, version);
-        let mut writer = At::new(server, topic);
+        let mut writer = PartitionClient::new(server, topic);
         let (_, _, end) = writer.list(-1, -1);
         let begun = reader.fetch((0, 0), &[(0, end), (1, 0), (2, 0)], &[], 10);
-        assert_eq!(told(&begun), [(0, false), (1, false), (2, false)], "the first response is complete");
+        assert_eq!(partitions_of(&begun), [(0, false), (1, false), (2, false)], "the first response is complete");
         let id = begun.session_id;
         assert!(id > 0);
         let quiet = reader.fetch((id, 1), &[], &[], 10);
-        assert_eq!((told(&quiet), quiet.session_id), (vec![], id), "nothing has changed");
+        assert_eq!((partitions_of(&quiet), quiet.session_id), (vec![], id), "nothing has changed");
         writer.produce(1);
         let grown = reader.fetch((id, 2), &[], &[], 10_000);
-        assert_eq!(told(&grown), [(0, true)]);
-        assert_eq!(told(&reader.fetch((id, 3), &[(0, end + 1)], &[], 10)), [], "it was read");
+        assert_eq!(partitions_of(&grown), [(0, true)]);
+        assert_eq!(partitions_of(&reader.fetch((id, 3), &[(0, end + 1)], &[], 10)), [], "it was read");
         // New records wake a waiting incremental fetch.
         let waits = std::thread::spawn(move || {
             let woken = reader.fetch((id, 4), &[], &[1], 30_000);
-            (reader, told(&woken))
+            (reader, partitions_of(&woken))
         });
         writer.produce(1);
         let (mut reader, woken) = waits.join().expect("a response");
@@ -98,9 +98,9 @@ pub(crate) fn what_has_changed_is_told(server: &str, topic: &'static str) {
         let codes: Vec<(i32, i16)> = added.responses[0].partitions.iter().map(|p| (p.partition_index, p.error_code)).collect();
         assert_eq!((codes, added.error_code), (vec![(1, NONE), (9, 3)], NONE), "one that is new, and one that is not there");
         let gone = reader.fetch((id, 6), &[], &[9], 10);
-        assert_eq!((told(&gone), gone.session_id), (vec![], id));
+        assert_eq!((partitions_of(&gone), gone.session_id), (vec![], id));
         let closed = reader.fetch((id, -1), &[(0, end)], &[], 10);
-        assert_eq!((told(&closed), closed.session_id), (vec![(0, true)], 0), "the session is closed and the fetch is still served");
+        assert_eq!((partitions_of(&closed), closed.session_id), (vec![(0, true)], 0), "the session is closed and the fetch is still served");
         assert_eq!(reader.fetch((id, 7), &[], &[], 10).error_code, FETCH_SESSION_ID_NOT_FOUND);
     }
 }

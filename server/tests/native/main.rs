@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects a client whose request timeout outlasts a restart.
 async fn client(node: &Node) -> Client {
@@ -49,14 +49,14 @@ fn number(value: &[u8]) -> u64 {
 
 async fn next(consumer: &mut Consumer) -> u64 {
     let began = Instant::now();
-    let record = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time").expect("not the end").expect("read");
+    let record = tokio::time::timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("not the end").expect("read");
     // `timeout` polls once more on expiry, which would hide a missed wakeup.
-    assert!(began.elapsed() < PATIENCE, "missed wakeup");
+    assert!(began.elapsed() < TIMEOUT, "missed wakeup");
     number(record.value().expect("a value"))
 }
 
 async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !done() {
         assert!(Instant::now() < until, "{what}: timed out");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -175,8 +175,8 @@ async fn groups_rebalance_and_survive_a_restart() {
     let mut two = member().await.expect("built");
     eventually("both have two", || one.assignment().len() == 2 && two.assignment().len() == 2).await;
     let group = client.admin().describe_group("g").await.expect("described");
-    assert_eq!((group.members.len(), group.positions.len()), (2, 4));
-    assert!(group.positions.iter().all(|p| p.end_offset == 25 && p.position.as_ref().is_some_and(|p| p.offset == 25)));
+    assert_eq!((group.members.len(), group.offsets.len()), (2, 4));
+    assert!(group.offsets.iter().all(|p| p.end_offset == 25 && p.position.as_ref().is_some_and(|p| p.offset == 25)));
     produce(100, 200).await;
     for _ in 0..50 {
         assert!(seen.insert(next(&mut one).await));
@@ -197,7 +197,7 @@ async fn groups_rebalance_and_survive_a_restart() {
     }
     assert_eq!(fresh, (200..300).collect());
     // The members find out with their next heartbeat. Until then they can neither commit nor leave.
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !client.admin().describe_group("g").await.is_ok_and(|group| group.members.len() == 2) {
         assert!(Instant::now() < until, "they did not join again");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -14,7 +14,7 @@ use std::{
 
 const CORES: u16 = 2;
 /// Startup timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server process. Dropping it kills the process and removes its data.
 pub(crate) struct Node {
@@ -27,7 +27,7 @@ pub(crate) struct Node {
     rack: String,
     replace: Option<u64>,
     /// Extra arguments for `serve`.
-    pub(crate) more: Vec<String>,
+    pub(crate) extra_args: Vec<String>,
 }
 
 impl Drop for Node {
@@ -40,15 +40,15 @@ impl Node {
     /// Starts a node and waits until it serves.
     pub(crate) fn start() -> Self {
         // The data is on a real disk: in-memory file systems do not support O_DIRECT.
-        Self::of(None)
+        Self::start_with_seed(None)
     }
 
-    pub(crate) fn of(join: Option<String>) -> Self {
-        Self::standing("", join)
+    pub(crate) fn start_with_seed(join: Option<String>) -> Self {
+        Self::start_in_rack("", join)
     }
 
     /// Starts a node in `rack` (none if empty) and waits until it serves.
-    pub(crate) fn standing(rack: &str, join: Option<String>) -> Self {
+    pub(crate) fn start_in_rack(rack: &str, join: Option<String>) -> Self {
         let mut node = Self::new(join, None);
         node.rack = rack.into();
         node.serve();
@@ -58,7 +58,7 @@ impl Node {
     /// Creates a node without starting it.
     pub(crate) fn new(join: Option<String>, replace: Option<u64>) -> Self {
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for data");
-        Self { child: None, data, ip: "127.0.0.1", port: free_ports(CORES + 1), join, rack: String::new(), replace, more: Vec::new() }
+        Self { child: None, data, ip: "127.0.0.1", port: free_ports(CORES + 1), join, rack: String::new(), replace, extra_args: Vec::new() }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -80,8 +80,8 @@ impl Node {
 
     /// Starts the process with the same data directory and ports, and waits until it serves.
     pub(crate) fn serve(&mut self) {
-        let said = self.launch();
-        let line = said.recv_timeout(PATIENCE).unwrap_or_else(|_| "timed out".into());
+        let ready = self.launch();
+        let line = ready.recv_timeout(START_TIMEOUT).unwrap_or_else(|_| "timed out".into());
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
         assert!(line.contains("listen"), "server failed to start: {line}\n{log}");
     }
@@ -97,21 +97,21 @@ impl Node {
             .args(["--rack", &self.rack].iter().filter(|_| !self.rack.is_empty()))
             .args(self.join.iter().flat_map(|seed| ["--join", seed]))
             .args(self.replace.iter().flat_map(|node| ["--replace".to_owned(), node.to_string()]))
-            .args(&self.more)
+            .args(&self.extra_args)
             .stdout(Stdio::piped())
             .stderr(log)
             .spawn()
             .expect("the program was built");
         let stdout = child.stdout.take().expect("piped");
         self.child = Some(child);
-        let (say, said) = mpsc::channel();
+        let (sender, ready) = mpsc::channel();
         std::thread::spawn(move || {
             let mut line = String::new();
             // After a read error the ready line is missing, which callers treat as a failed start.
             let _ = BufReader::new(stdout).read_line(&mut line);
-            let _ = say.send(line);
+            let _ = sender.send(line);
         });
-        said
+        ready
     }
 
     pub(crate) fn log(&self) -> PathBuf {

@@ -12,8 +12,8 @@ const LAST: u16 = 32_000;
 /// Returns the first of `count` consecutive free ports. The choice is random, so concurrent callers rarely collide.
 pub(crate) fn free_ports(count: u16) -> u16 {
     for _ in 0..1_000 {
-        let chance = RandomState::new().build_hasher().finish();
-        let first = FIRST + (chance % u64::from(LAST - FIRST - count)) as u16;
+        let random = RandomState::new().build_hasher().finish();
+        let first = FIRST + (random % u64::from(LAST - FIRST - count)) as u16;
         if (first..first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return first;
         }

@@ -1,10 +1,10 @@
 //! Invariants checked at the end of a run.
 
 use crate::{
-    ask::ask,
-    book::{GROUPS, TOPIC},
+    rpc::call,
+    history::{GROUPS, TOPIC},
     clients::Client,
-    nodes::{CLIENTS, Nodes, PORT, WHOLE_WITHIN, is_whole},
+    nodes::{CLIENTS, Nodes, PORT, RECOVERY_TIMEOUT, is_healthy},
 };
 use millpond_runtime::{Rt, sim::FaultPlan};
 use millpond_wire::messages::{Kind, Metadata, MetadataReply};
@@ -14,70 +14,70 @@ impl Nodes {
     /// Removes all faults, waits until every client makes new progress, and drains in-flight operations.
     pub(crate) fn heal(&self) {
         self.sim.set_faults(FaultPlan::none());
-        self.mend();
+        self.clear_faults();
         for node in &self.schedule.nodes {
             self.sim.crash_at_poll(*node, u64::MAX);
             self.sim.kill_at_poll(*node, u64::MAX);
         }
-        let stands = || {
-            let ends = self.book.ends.borrow().clone();
-            let registers = self.book.registers.borrow().iter().map(|register| register.acked).collect::<Vec<_>>();
-            let shared = self.book.shared.borrow().iter().map(|register| register.acked).collect::<Vec<_>>();
-            (ends, registers, shared, self.book.made.borrow().len())
+        let progress = || {
+            let ends = self.history.ends.borrow().clone();
+            let registers = self.history.registers.borrow().iter().map(|register| register.acked).collect::<Vec<_>>();
+            let shared = self.history.shared.borrow().iter().map(|register| register.acked).collect::<Vec<_>>();
+            (ends, registers, shared, self.history.created.borrow().len())
         };
-        let before = stands();
-        let goes_on = || {
-            let now = stands();
+        let before = progress();
+        let has_progressed = || {
+            let now = progress();
             now.0.iter().zip(&before.0).all(|(now, before)| *now > before + 5)
                 && now.1.iter().zip(&before.1).all(|(now, before)| *now > before + 2)
                 && now.2.iter().zip(&before.2).all(|(now, before)| *now > before + 2)
                 && now.3 > before.3
         };
-        self.until("all clients make progress", goes_on);
-        self.book.quiet.set(true);
-        self.until("no operations are in flight", || self.book.busy.get() == 0);
-        self.wait_for("the cluster is healthy", is_whole);
+        self.until("all clients make progress", has_progressed);
+        self.history.stopping.set(true);
+        self.until("no operations are in flight", || self.history.busy.get() == 0);
+        self.wait_for("the cluster is healthy", is_healthy);
     }
 
     fn until(&self, what: &str, done: impl Fn() -> bool) {
-        for _ in 0..WHOLE_WITHIN.as_millis() / 100 {
+        for _ in 0..RECOVERY_TIMEOUT.as_millis() / 100 {
             self.schedule.nodes.iter().for_each(|node| self.up(*node));
             if done() {
                 return;
             }
             self.run_for(Duration::from_millis(100));
         }
-        panic!("timed out after healing, waiting until {what}; {:?}", self.book.marks.borrow());
+        panic!("timed out after healing, waiting until {what}; {:?}", self.history.marks.borrow());
     }
 
     pub(crate) fn check(&self) {
         for partition in 0..self.schedule.partitions {
-            let copies: Vec<Vec<(u64, u64)>> = self.replicas(partition).into_iter().map(|at| self.copy(at, partition)).collect();
+            let copies: Vec<Vec<(u64, u64)>> = self.replicas(partition).into_iter().map(|at| self.read_replica(at, partition)).collect();
             assert_eq!(copies.len(), 3, "replicas of partition {partition}");
             let copy = &copies[0];
             assert!(copies.iter().all(|other| other == copy), "replicas of partition {partition} differ");
             let by_offset: BTreeMap<u64, u64> = copy.iter().copied().collect();
             let by_value: BTreeMap<u64, u64> = copy.iter().map(|(offset, value)| (*value, *offset)).collect();
             assert_eq!(by_value.len(), copy.len(), "duplicate record in partition {partition}");
-            for (_, offset, value) in self.book.acked.borrow().iter().filter(|(of, ..)| *of == partition) {
+            for (_, offset, value) in self.history.acked.borrow().iter().filter(|(of, ..)| *of == partition) {
                 assert_eq!(by_value.get(value), Some(offset), "value {value} was acknowledged at offset {offset} of partition {partition}");
             }
-            for ((_, offset), value) in self.book.seen.borrow().range((partition, 0)..(partition + 1, 0)) {
+            for ((_, offset), value) in self.history.seen.borrow().range((partition, 0)..(partition + 1, 0)) {
                 assert_eq!(by_offset.get(offset), Some(value), "what was read at offset {offset} of partition {partition}");
             }
-            for value in self.book.refused.borrow().iter() {
+            for value in self.history.refused.borrow().iter() {
                 assert!(!by_value.contains_key(value), "value {value} is in partition {partition} though it was refused");
             }
         }
-        self.check_positions();
-        for at in &self.book.servers {
+        self.check_committed_offsets();
+        for at in &self.history.servers {
             self.check_topics(*at);
         }
     }
 
     /// Returns the addresses of a partition's replicas.
     fn replicas(&self, partition: u32) -> Vec<SocketAddr> {
-        let reply = self.metadata(self.book.servers[0], |reply| reply.topics.iter().any(|topic| topic.name == TOPIC));
+        let reply = self.metadata(self.history.servers[0], |reply| reply.topics.iter().any(|topic| topic.name == TOPIC));
         let topic = reply.topics.iter().find(|topic| topic.name == TOPIC).unwrap();
         let replicas = &topic.partitions.iter().find(|info| info.partition == partition).unwrap().replicas;
         // Node IDs are assigned in join order.
@@ -86,15 +86,15 @@ impl Nodes {
     }
 
     /// Reads a whole partition from one replica, waiting until it has all acknowledged records.
-    fn copy(&self, at: SocketAddr, partition: u32) -> Vec<(u64, u64)> {
-        let (book, least) = (Rc::clone(&self.book), self.book.ends.borrow()[partition as usize]);
+    fn read_replica(&self, at: SocketAddr, partition: u32) -> Vec<(u64, u64)> {
+        let (history, least) = (Rc::clone(&self.history), self.history.ends.borrow()[partition as usize]);
         let read = self.sim.block_on(CLIENTS, move |rt| async move {
-            let until = rt.mono() + WHOLE_WITHIN.as_nanos() as u64;
+            let until = rt.mono() + RECOVERY_TIMEOUT.as_nanos() as u64;
             let (mut all, mut next, mut end, mut why) = (Vec::new(), 0, None::<u64>, None);
             while end.is_none_or(|end| next < end.max(least)) {
                 assert!(rt.mono() < until, "timed out reading partition {partition} from {at}: offset {next} of {end:?}, expected at least {least}, {why:?}");
                 // Use a new client each time, so that redirects are not followed.
-                match Client::of(&rt, &book, at).fetch(partition, next, None).await {
+                match Client::of(&rt, &history, at).fetch(partition, next, None).await {
                     Ok((some, known)) => {
                         let some = some.into_iter().filter(|(offset, ..)| *offset >= next).map(|(offset, _, value)| (offset, value));
                         let some: Vec<(u64, u64)> = some.collect();
@@ -102,8 +102,8 @@ impl Nodes {
                         all.extend(some);
                         end = Some(known);
                     }
-                    Err(trouble) => {
-                        why = Some(trouble);
+                    Err(error) => {
+                        why = Some(error);
                         rt.sleep(Duration::from_millis(100)).await;
                     }
                 }
@@ -114,37 +114,37 @@ impl Nodes {
     }
 
     /// Checks that reads return the last acknowledged offset commit.
-    fn check_positions(&self) {
+    fn check_committed_offsets(&self) {
         for group in 0..GROUPS {
-            self.until_told(&format!("the committed offset of group {group}"), async move |client: &Client| client.position(group).await);
-            let register = self.book.registers.borrow()[group];
+            self.retry_request(&format!("the committed offset of group {group}"), async move |client: &Client| client.check_offset(group).await);
+            let register = self.history.registers.borrow()[group];
             assert_eq!((register.acked, register.read), (register.sent, register.sent), "the committed offset of group {group}");
         }
         for partition in 0..self.schedule.partitions {
             let what = format!("the committed offset of the shared group in partition {partition}");
-            self.until_told(&what, async move |client: &Client| client.shared_position(partition).await.is_some());
+            self.retry_request(&what, async move |client: &Client| client.shared_offset(partition).await.is_some());
         }
     }
 
     /// Retries a request until it succeeds, up to 100 times.
-    fn until_told(&self, what: &str, asks: impl AsyncFn(&Client) -> bool + 'static) {
-        let (book, at) = (Rc::clone(&self.book), self.book.servers[0]);
-        let told = self.sim.block_on(CLIENTS, move |rt| async move {
-            let client = Client::of(&rt, &book, at);
+    fn retry_request(&self, what: &str, attempt: impl AsyncFn(&Client) -> bool + 'static) {
+        let (history, at) = (Rc::clone(&self.history), self.history.servers[0]);
+        let succeeded = self.sim.block_on(CLIENTS, move |rt| async move {
+            let client = Client::of(&rt, &history, at);
             for _ in 0..100 {
-                if asks(&client).await {
+                if attempt(&client).await {
                     return true;
                 }
             }
             false
         });
-        assert!(told.unwrap(), "cannot read {what}");
+        assert!(succeeded.unwrap(), "cannot read {what}");
     }
 
     /// Checks that a node eventually lists exactly the topics that were created and not deleted, with their IDs.
     fn check_topics(&self, at: SocketAddr) {
-        let mut wanted = self.book.made.borrow().clone();
-        wanted.retain(|name, _| !self.book.gone.borrow().contains(name));
+        let mut wanted = self.history.created.borrow().clone();
+        wanted.retain(|name, _| !self.history.deleted.borrow().contains(name));
         self.metadata(at, move |reply| {
             let known = reply.topics.iter().filter(|topic| topic.name != TOPIC).map(|topic| (topic.name.clone(), topic.topic_id));
             known.collect::<BTreeMap<_, _>>() == wanted
@@ -153,17 +153,17 @@ impl Nodes {
 
     /// Polls a node's metadata until it satisfies `enough`.
     fn metadata(&self, at: SocketAddr, enough: impl Fn(&MetadataReply) -> bool + 'static) -> MetadataReply {
-        let asked = self.sim.block_on(CLIENTS, move |rt| async move {
-            let until = rt.mono() + WHOLE_WITHIN.as_nanos() as u64;
+        let result = self.sim.block_on(CLIENTS, move |rt| async move {
+            let until = rt.mono() + RECOVERY_TIMEOUT.as_nanos() as u64;
             loop {
-                let asked = ask::<MetadataReply>(&rt, at, Kind::Metadata, &Metadata::default(), &[]).await;
-                match asked {
+                let result = call::<MetadataReply>(&rt, at, Kind::Metadata, &Metadata::default(), &[]).await;
+                match result {
                     Ok((reply, _)) if enough(&reply) => return reply,
                     other => assert!(rt.mono() < until, "the topics that {at} knows: {other:?}"),
                 }
                 rt.sleep(Duration::from_millis(100)).await;
             }
         });
-        asked.unwrap()
+        result.unwrap()
     }
 }

@@ -1,13 +1,13 @@
 //! Client workloads that run throughout a simulation. Each contacts a random node, follows redirects and retries like a real client.
 
 use crate::{
-    ask::{Open, Trouble},
-    book::{Book, GROUPS, SHARED, TOPIC},
+    rpc::{Connection, RequestError},
+    history::{History, GROUPS, SHARED, TOPIC},
     members::{MEMBERS, Member},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Header, Producer};
-use millpond_runtime::{Rt, Share, sim::SimRt};
+use millpond_runtime::{Rt, SchedulingClass, sim::SimRt};
 use millpond_wire::messages::{
     Code, CommitOffsets, CommitOffsetsReply, CreateTopic, DeleteTopic, Done, Failure, Fetch, FetchOffsets, FetchOffsetsReply,
     FetchPartition, FetchReply, InitProducer, InitProducerReply, Kind, ListOffset, ListOffsets, ListOffsetsReply, Metadata, MetadataReply,
@@ -22,47 +22,47 @@ use std::{
 };
 
 /// Retriable error codes.
-const AGAIN: [Code; 4] = [Code::NotOwner, Code::Unavailable, Code::MaybeDone, Code::Overloaded];
+const RETRIABLE: [Code; 4] = [Code::NotOwner, Code::Unavailable, Code::MaybeDone, Code::Overloaded];
 
 /// A simulated client with its current target node.
 pub(crate) struct Client {
     pub(crate) rt: SimRt,
-    pub(crate) book: Rc<Book>,
+    pub(crate) history: Rc<History>,
     at: Cell<Option<SocketAddr>>,
     /// Most recently used connection and its address.
-    kept: RefCell<Option<(SocketAddr, Open)>>,
+    connection: RefCell<Option<(SocketAddr, Connection)>>,
 }
 
 /// Spawns all client workloads.
-pub(crate) fn start(rt: &SimRt, book: &Rc<Book>, partitions: u32) {
-    let client = || Client { at: Cell::new(None), ..Client::of(rt, book, book.servers[0]) };
+pub(crate) fn start(rt: &SimRt, history: &Rc<History>, partitions: u32) {
+    let client = || Client { at: Cell::new(None), ..Client::of(rt, history, history.servers[0]) };
     for partition in 0..partitions {
         let (plain, again, reader) = (client(), client(), client());
-        rt.spawn("plain producer", Share::Serve, async move { plain.send(partition).await });
-        rt.spawn("idempotent producer", Share::Serve, async move { again.send_until_there(partition).await });
-        rt.spawn("reader", Share::Serve, async move { reader.read(partition).await });
+        rt.spawn("plain producer", SchedulingClass::Serve, async move { plain.send(partition).await });
+        rt.spawn("idempotent producer", SchedulingClass::Serve, async move { again.send_idempotent(partition).await });
+        rt.spawn("reader", SchedulingClass::Serve, async move { reader.read(partition).await });
     }
     for group in 0..GROUPS {
         let writer = client();
-        rt.spawn("committer", Share::Serve, async move { writer.commit(group).await });
+        rt.spawn("committer", SchedulingClass::Serve, async move { writer.commit(group).await });
         for _ in 0..2 {
             let reader = client();
-            rt.spawn("reader of positions", Share::Serve, async move { reader.look_up(group).await });
+            rt.spawn("reader of positions", SchedulingClass::Serve, async move { reader.look_up(group).await });
         }
     }
     for number in 0..MEMBERS {
         let member = Member::new(client(), number);
-        rt.spawn("member", Share::Serve, member.run());
+        rt.spawn("member", SchedulingClass::Serve, member.run());
     }
     let maker = client();
-    rt.spawn("maker of topics", Share::Serve, async move { maker.make_topics().await });
+    rt.spawn("maker of topics", SchedulingClass::Serve, async move { maker.make_topics().await });
 }
 
 impl Client {
     pub(crate) async fn pause(&self, most_ms: u64) {
         loop {
             self.rt.sleep(Duration::from_millis(self.rt.rand() % most_ms)).await;
-            if !self.book.quiet.get() {
+            if !self.history.stopping.get() {
                 return;
             }
         }
@@ -70,74 +70,74 @@ impl Client {
 
     /// Runs `work`, counting it as an in-flight operation.
     async fn busy<T>(&self, work: impl Future<Output = T>) -> T {
-        self.book.busy.set(self.book.busy.get() + 1);
+        self.history.busy.set(self.history.busy.get() + 1);
         let done = work.await;
-        self.book.busy.set(self.book.busy.get() - 1);
+        self.history.busy.set(self.history.busy.get() - 1);
         done
     }
 
     /// Sends one request to the current target, or to a random node if there is none.
-    pub(crate) async fn ask<M: Message + Default>(
+    pub(crate) async fn call<M: Message + Default>(
         &self,
         kind: Kind,
         request: &impl Message,
         payload: &[u8],
-    ) -> Result<(M, BytesMut), Trouble> {
-        let any = || self.book.servers[self.rt.rand() as usize % self.book.servers.len()];
+    ) -> Result<(M, BytesMut), RequestError> {
+        let any = || self.history.servers[self.rt.rand() as usize % self.history.servers.len()];
         let at = self.at.get().unwrap_or_else(any);
         self.at.set(Some(at));
-        let kept = self.kept.take().filter(|(to, _)| *to == at);
+        let kept = self.connection.take().filter(|(to, _)| *to == at);
         let opened = match kept {
             Some((_, open)) => Ok(open),
-            None => Open::dial(&self.rt, at).await,
+            None => Connection::dial(&self.rt, at).await,
         };
-        let asked = match opened {
+        let result = match opened {
             Ok(mut open) => {
-                let asked = open.ask(&self.rt, kind, request, payload).await;
-                if !matches!(asked, Err(Trouble::Unknown)) {
-                    self.kept.replace(Some((at, open)));
+                let result = open.call(&self.rt, kind, request, payload).await;
+                if !matches!(result, Err(RequestError::Unknown)) {
+                    self.connection.replace(Some((at, open)));
                 }
-                asked
+                result
             }
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         };
-        if let Err(trouble) = &asked {
-            self.learn(trouble);
+        if let Err(error) = &result {
+            self.retarget(error);
         }
-        asked
+        result
     }
 
     /// Follows the error's redirect, or clears the target if it has none.
-    fn learn(&self, trouble: &Trouble) {
-        self.at.set(trouble.elsewhere());
+    fn retarget(&self, error: &RequestError) {
+        self.at.set(error.redirect());
         if self.at.get().is_some() {
-            self.book.mark("redirects");
+            self.history.mark("redirects");
         }
     }
 
     /// Handles a per-partition failure like a failure of the whole request.
-    pub(crate) fn refuse(&self, failure: Failure) -> Trouble {
-        let trouble = Trouble::Refused(failure);
-        self.learn(&trouble);
-        trouble
+    pub(crate) fn on_failure(&self, failure: Failure) -> RequestError {
+        let error = RequestError::Refused(failure);
+        self.retarget(&error);
+        error
     }
 
     /// Asserts that the error is retriable, then waits before the next attempt.
-    pub(crate) async fn again(&self, trouble: Trouble) {
-        if let Trouble::Refused(failure) = &trouble {
-            assert!(AGAIN.contains(&failure.code()), "{failure:?}");
+    pub(crate) async fn back_off(&self, error: RequestError) {
+        if let RequestError::Refused(failure) = &error {
+            assert!(RETRIABLE.contains(&failure.code()), "{failure:?}");
         }
-        self.book.mark("retries");
+        self.history.mark("retries");
         self.rt.sleep(Duration::from_millis(20 + self.rt.rand() % 200)).await;
     }
 
     /// Appends a batch of one record.
-    pub(crate) async fn produce(&self, partition: u32, batch: &[u8]) -> Result<(u64, bool), Trouble> {
+    pub(crate) async fn produce(&self, partition: u32, batch: &[u8]) -> Result<(u64, bool), RequestError> {
         let batches = vec![ProduceBatch { topic: TOPIC.into(), partition, len: batch.len() as u32 }];
-        let (reply, _): (ProduceReply, _) = self.ask(Kind::Produce, &Produce { batches, acks: 0 }, batch).await?;
+        let (reply, _): (ProduceReply, _) = self.call(Kind::Produce, &Produce { batches, acks: 0 }, batch).await?;
         let result = reply.results.into_iter().next().unwrap();
         match result.failure {
-            Some(failure) => Err(self.refuse(failure)),
+            Some(failure) => Err(self.on_failure(failure)),
             None => Ok((result.base_offset, result.duplicate)),
         }
     }
@@ -146,52 +146,52 @@ impl Client {
     async fn send(&self, partition: u32) {
         loop {
             self.pause(120).await;
-            let value = self.book.value();
+            let value = self.history.value();
             match self.busy(self.produce(partition, &batch(value, None))).await {
                 Ok((offset, duplicate)) => {
                     assert!(!duplicate, "records without a producer ID are never deduplicated");
-                    self.book.ack(partition, offset, value);
+                    self.history.ack(partition, offset, value);
                 }
-                Err(trouble) => {
-                    let certain = matches!(&trouble, Trouble::Refused(failure) if failure.code() != Code::MaybeDone);
-                    if certain || matches!(trouble, Trouble::Unsent) {
-                        self.book.mark("records refused");
-                        self.book.refused.borrow_mut().insert(value);
+                Err(error) => {
+                    let rejected = matches!(&error, RequestError::Refused(failure) if failure.code() != Code::MaybeDone);
+                    if rejected || matches!(error, RequestError::Unsent) {
+                        self.history.mark("records refused");
+                        self.history.refused.borrow_mut().insert(value);
                     } else {
-                        self.book.mark("records with an unknown outcome");
+                        self.history.mark("records with an unknown outcome");
                     }
-                    self.again(trouble).await;
+                    self.back_off(error).await;
                 }
             }
         }
     }
 
     /// Produces records with sequence numbers, retrying each until it is acknowledged.
-    async fn send_until_there(&self, partition: u32) {
+    async fn send_idempotent(&self, partition: u32) {
         let given = loop {
-            match self.ask::<InitProducerReply>(Kind::InitProducer, &InitProducer {}, &[]).await {
+            match self.call::<InitProducerReply>(Kind::InitProducer, &InitProducer {}, &[]).await {
                 Ok((given, _)) => break given,
-                Err(trouble) => self.again(trouble).await,
+                Err(error) => self.back_off(error).await,
             }
         };
         for number in 0.. {
             self.pause(120).await;
-            let value = self.book.value();
+            let value = self.history.value();
             let producer = Producer { id: given.producer_id as i64, epoch: given.epoch as i16, base_sequence: number };
             let batch = batch(value, Some(producer));
             let until_there = async {
                 loop {
                     match self.produce(partition, &batch).await {
                         Ok((offset, duplicate)) => break (offset, duplicate),
-                        Err(trouble) => self.again(trouble).await,
+                        Err(error) => self.back_off(error).await,
                     }
                 }
             };
             let (offset, duplicate) = self.busy(until_there).await;
             if duplicate {
-                self.book.mark("duplicates detected");
+                self.history.mark("duplicates detected");
             }
-            self.book.ack(partition, offset, value);
+            self.history.ack(partition, offset, value);
         }
     }
 
@@ -200,7 +200,7 @@ impl Client {
         let mut last = None;
         loop {
             self.pause(300).await;
-            let known = self.book.ends.borrow()[partition as usize];
+            let known = self.history.ends.borrow()[partition as usize];
             // Half of the time, resume after the last record read, which some replicas may not have yet.
             let again = self.rt.rand().is_multiple_of(2);
             let (from, epoch) = match last.filter(|_| again) {
@@ -212,48 +212,48 @@ impl Client {
             match self.fetch(partition, from, epoch).await {
                 Ok((records, _)) => {
                     for (offset, epoch, value) in records.into_iter().filter(|(offset, ..)| *offset >= from) {
-                        self.book.see(partition, offset, value);
+                        self.history.record_read(partition, offset, value);
                         last = Some((offset, epoch));
                     }
                 }
                 // The reader has seen only committed records, so divergence and out-of-range errors are impossible.
-                Err(trouble) => self.again(trouble).await,
+                Err(error) => self.back_off(error).await,
             }
             let look_up = ListOffset { topic: TOPIC.into(), partition, time_ms: -1, ..ListOffset::default() };
-            let known = self.book.ends.borrow()[partition as usize];
-            let asked = self.ask::<ListOffsetsReply>(Kind::ListOffsets, &ListOffsets { partitions: vec![look_up] }, &[]).await;
-            let Ok((reply, _)) = asked else { continue };
+            let known = self.history.ends.borrow()[partition as usize];
+            let result = self.call::<ListOffsetsReply>(Kind::ListOffsets, &ListOffsets { partitions: vec![look_up] }, &[]).await;
+            let Ok((reply, _)) = result else { continue };
             let found = reply.results.into_iter().next().unwrap();
             match found.failure {
-                Some(failure) => drop(self.refuse(failure)),
+                Some(failure) => drop(self.on_failure(failure)),
                 None => {
                     assert!(found.offset >= known, "partition {partition} reports end offset {}, but {known} records were acknowledged", found.offset);
-                    self.book.mark("ends of partitions looked up");
+                    self.history.mark("ends of partitions looked up");
                 }
             }
         }
     }
 
     /// Fetches from any replica. Returns the offset, epoch and value of each record, and the replica's end offset. `last_epoch` is the epoch of the preceding record.
-    pub(crate) async fn fetch(&self, partition: u32, offset: u64, last_epoch: Option<i32>) -> Result<(Vec<(u64, i32, u64)>, u64), Trouble> {
+    pub(crate) async fn fetch(&self, partition: u32, offset: u64, last_epoch: Option<i32>) -> Result<(Vec<(u64, i32, u64)>, u64), RequestError> {
         let part = FetchPartition { topic: TOPIC.into(), partition, offset, bytes_max: 64 << 10, leader_epoch: None, last_epoch };
         let request = Fetch { partitions: vec![part], bytes_min: 1, bytes_max: 64 << 10, any_replica: true, ..Fetch::default() };
-        let (reply, payload): (FetchReply, _) = self.ask(Kind::Fetch, &request, &[]).await?;
+        let (reply, payload): (FetchReply, _) = self.call(Kind::Fetch, &request, &[]).await?;
         let fetched = reply.partitions.into_iter().next().unwrap();
         assert_eq!(fetched.diverging, None, "offset {offset} of partition {partition}, after a record of epoch {last_epoch:?}");
         match fetched.failure {
-            Some(failure) => Err(self.refuse(failure)),
+            Some(failure) => Err(self.on_failure(failure)),
             None => Ok((values_of(&payload.freeze()), fetched.end_offset)),
         }
     }
 
     /// Creates a client that first contacts the node `at`.
-    pub(crate) fn of(rt: &SimRt, book: &Rc<Book>, at: SocketAddr) -> Self {
-        Self { rt: rt.clone(), book: Rc::clone(book), at: Cell::new(Some(at)), kept: RefCell::new(None) }
+    pub(crate) fn of(rt: &SimRt, history: &Rc<History>, at: SocketAddr) -> Self {
+        Self { rt: rt.clone(), history: Rc::clone(history), at: Cell::new(Some(at)), connection: RefCell::new(None) }
     }
 
     /// Returns the current target node, if any.
-    pub(crate) fn knows(&self) -> Option<SocketAddr> {
+    pub(crate) fn target(&self) -> Option<SocketAddr> {
         self.at.get()
     }
 
@@ -262,29 +262,29 @@ impl Client {
         let committer = self.rt.rand() | 1;
         for number in 1.. {
             self.pause(400).await;
-            self.book.registers.borrow_mut()[group].sends(number);
+            self.history.registers.borrow_mut()[group].record_sent(number);
             let position = Position { topic: TOPIC.into(), partition: 0, offset: number, ..Position::default() };
             let request = CommitOffsets {
                 group: format!("group-{group}"),
-                positions: vec![position],
+                offsets: vec![position],
                 sequence: number,
                 committer,
                 ..CommitOffsets::default()
             };
             let until_kept = async {
                 loop {
-                    let asked = self.ask::<CommitOffsetsReply>(Kind::CommitOffsets, &request, &[]).await;
+                    let result = self.call::<CommitOffsetsReply>(Kind::CommitOffsets, &request, &[]).await;
                     let failed = |reply: CommitOffsetsReply| reply.failures.into_iter().next().and_then(|failed| failed.failure);
-                    match asked.map(|(reply, _)| failed(reply)) {
+                    match result.map(|(reply, _)| failed(reply)) {
                         Ok(None) => return,
-                        Ok(Some(failure)) => self.again(self.refuse(failure)).await,
-                        Err(trouble) => self.again(trouble).await,
+                        Ok(Some(failure)) => self.back_off(self.on_failure(failure)).await,
+                        Err(error) => self.back_off(error).await,
                     }
                 }
             };
             self.busy(until_kept).await;
-            self.book.mark("offsets committed");
-            self.book.registers.borrow_mut()[group].keeps(number);
+            self.history.mark("offsets committed");
+            self.history.registers.borrow_mut()[group].record_acked(number);
         }
     }
 
@@ -296,36 +296,36 @@ impl Client {
             if self.rt.rand().is_multiple_of(4) {
                 self.at.set(None);
             }
-            self.position(group).await;
+            self.check_offset(group).await;
         }
     }
 
     /// Reads and checks the committed offset of a group without members. Returns whether the request succeeded.
-    pub(crate) async fn position(&self, group: usize) -> bool {
-        let before = self.book.registers.borrow()[group];
-        let Some(found) = self.asked_position(&format!("group-{group}"), 0).await else { return false };
-        self.book.registers.borrow_mut()[group].reads(found, before, &format!("group {group}"));
+    pub(crate) async fn check_offset(&self, group: usize) -> bool {
+        let before = self.history.registers.borrow()[group];
+        let Some(found) = self.fetch_committed_offset(&format!("group-{group}"), 0).await else { return false };
+        self.history.registers.borrow_mut()[group].check_read(found, before, &format!("group {group}"));
         true
     }
 
     /// Reads and checks the shared group's committed offset in a partition. Returns `None` if the request failed.
-    pub(crate) async fn shared_position(&self, partition: u32) -> Option<u64> {
-        let before = self.book.shared.borrow()[partition as usize];
-        let found = self.asked_position(SHARED, partition).await?;
-        self.book.shared.borrow_mut()[partition as usize].reads(found, before, &format!("members in partition {partition}"));
+    pub(crate) async fn shared_offset(&self, partition: u32) -> Option<u64> {
+        let before = self.history.shared.borrow()[partition as usize];
+        let found = self.fetch_committed_offset(SHARED, partition).await?;
+        self.history.shared.borrow_mut()[partition as usize].check_read(found, before, &format!("members in partition {partition}"));
         Some(found)
     }
 
-    async fn asked_position(&self, group: &str, partition: u32) -> Option<u64> {
+    async fn fetch_committed_offset(&self, group: &str, partition: u32) -> Option<u64> {
         let partitions = vec![TopicPartitions { topic: TOPIC.into(), partitions: vec![partition] }];
         let request = FetchOffsets { group: group.into(), partitions };
-        match self.ask::<FetchOffsetsReply>(Kind::FetchOffsets, &request, &[]).await {
+        match self.call::<FetchOffsetsReply>(Kind::FetchOffsets, &request, &[]).await {
             Ok((reply, _)) => {
-                self.book.mark("committed offsets read");
-                Some(reply.positions.first().map_or(0, |position| position.offset))
+                self.history.mark("committed offsets read");
+                Some(reply.offsets.first().map_or(0, |position| position.offset))
             }
-            Err(trouble) => {
-                self.again(trouble).await;
+            Err(error) => {
+                self.back_off(error).await;
                 None
             }
         }
@@ -338,7 +338,7 @@ impl Client {
             let name = format!("made-{number}");
             self.busy(self.make_topic(&name)).await;
             if self.rt.rand().is_multiple_of(2) {
-                self.busy(self.end_topic(&name)).await;
+                self.busy(self.delete_topic(&name)).await;
             }
         }
     }
@@ -347,35 +347,35 @@ impl Client {
         let attempt = self.rt.rand() | 1;
         let id = loop {
             // Send the catalog epoch as the real client does, so that a delayed request cannot recreate a deleted topic.
-            let as_of = match self.ask::<MetadataReply>(Kind::Metadata, &Metadata::default(), &[]).await {
+            let as_of = match self.call::<MetadataReply>(Kind::Metadata, &Metadata::default(), &[]).await {
                 Ok((reply, _)) => reply.epoch,
-                Err(trouble) => {
-                    self.again(trouble).await;
+                Err(error) => {
+                    self.back_off(error).await;
                     continue;
                 }
             };
             let request = CreateTopic { name: name.to_owned(), partitions: 1, replication: 3, as_of, attempt, ..CreateTopic::default() };
-            match self.ask::<TopicReply>(Kind::CreateTopic, &request, &[]).await {
+            match self.call::<TopicReply>(Kind::CreateTopic, &request, &[]).await {
                 Ok((reply, _)) => break reply.topic.unwrap().topic_id,
-                Err(Trouble::Refused(failure)) if failure.code() == Code::Outdated => self.book.mark("topic creations with a stale epoch"),
-                Err(trouble) => self.again(trouble).await,
+                Err(RequestError::Refused(failure)) if failure.code() == Code::Outdated => self.history.mark("topic creations with a stale epoch"),
+                Err(error) => self.back_off(error).await,
             }
         };
-        self.book.mark("topics created");
-        self.book.made.borrow_mut().insert(name.to_owned(), id);
+        self.history.mark("topics created");
+        self.history.created.borrow_mut().insert(name.to_owned(), id);
     }
 
-    async fn end_topic(&self, name: &str) {
-        let id = self.book.made.borrow()[name];
+    async fn delete_topic(&self, name: &str) {
+        let id = self.history.created.borrow()[name];
         let request = DeleteTopic { name: name.to_owned(), if_exists: true, topic_id: Some(id) };
         loop {
-            match self.ask::<Done>(Kind::DeleteTopic, &request, &[]).await {
+            match self.call::<Done>(Kind::DeleteTopic, &request, &[]).await {
                 Ok(_) => break,
-                Err(trouble) => self.again(trouble).await,
+                Err(error) => self.back_off(error).await,
             }
         }
-        self.book.mark("topics deleted");
-        self.book.gone.borrow_mut().insert(name.to_owned());
+        self.history.mark("topics deleted");
+        self.history.deleted.borrow_mut().insert(name.to_owned());
     }
 }
 

@@ -24,8 +24,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
-mod ask;
-mod book;
+mod rpc;
+mod history;
 mod check;
 mod clients;
 mod deposed;
@@ -45,7 +45,7 @@ use std::{
 };
 
 /// Coverage marks that at least one run must hit.
-const WANTED: [&str; 21] = [
+const REQUIRED_MARKS: [&str; 21] = [
     "cuts of links",
     "ends of partitions looked up",
     "kills",
@@ -77,7 +77,7 @@ fn env(name: &str) -> Option<u64> {
 type Outcome = (BTreeMap<&'static str, u64>, u64);
 
 fn run(seed: u64) -> Outcome {
-    let schedule = Schedule::draw(seed);
+    let schedule = Schedule::generate(seed);
     let nodes = Nodes::start(&schedule);
     for (wait, what) in &schedule.steps {
         nodes.run_for(*wait);
@@ -85,14 +85,14 @@ fn run(seed: u64) -> Outcome {
     }
     nodes.heal();
     nodes.check();
-    (nodes.book.marks.borrow().clone(), nodes.sim.trace_hash())
+    (nodes.history.marks.borrow().clone(), nodes.sim.trace_hash())
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "each thread runs simulations of its own")]
 fn client_observations_are_consistent_under_faults() {
     if let Some(seed) = env("SEED") {
-        println!("{:#?}", Schedule::draw(seed));
+        println!("{:#?}", Schedule::generate(seed));
         println!("{:#?}", run(seed));
         return;
     }
@@ -120,7 +120,7 @@ fn client_observations_are_consistent_under_faults() {
     let (marks, failed) = sum.into_inner().unwrap();
     println!("{seeds} seeds from {first} on: {marks:#?}");
     assert!(failed.is_empty(), "seeds {failed:?}: SEED={} runs one again", failed[0]);
-    let missing: Vec<&str> = WANTED.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
+    let missing: Vec<&str> = REQUIRED_MARKS.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
     assert!(missing.is_empty(), "coverage marks never hit: {missing:?}");
 }
 

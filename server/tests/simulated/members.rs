@@ -1,8 +1,8 @@
 //! Members of a native consumer group. Each advances the committed offsets of its assigned partitions. An offset must never go back, despite member, coordinator or link failures.
 
 use crate::{
-    ask::Trouble,
-    book::{SHARED, TOPIC},
+    rpc::RequestError,
+    history::{SHARED, TOPIC},
     clients::Client,
 };
 use millpond_runtime::Rt;
@@ -39,21 +39,21 @@ impl Member {
                 self.leave().await;
                 continue;
             }
-            match self.beat(self.epoch).await {
+            match self.heartbeat(self.epoch).await {
                 Ok(reply) => self.reconcile(reply).await,
-                Err(trouble) => self.fail(trouble).await,
+                Err(error) => self.fail(error).await,
             }
             for partition in self.owned.keys().copied().collect::<Vec<_>>() {
                 if self.client.rt.rand().is_multiple_of(2) {
-                    self.move_on(partition).await;
+                    self.commit_next(partition).await;
                 }
             }
         }
     }
 
-    async fn beat(&self, member_epoch: i64) -> Result<GroupHeartbeatReply, Trouble> {
+    async fn heartbeat(&self, member_epoch: i64) -> Result<GroupHeartbeatReply, RequestError> {
         let owned = vec![TopicPartitions { topic: TOPIC.into(), partitions: self.owned.keys().copied().collect() }];
-        let beat = GroupHeartbeat {
+        let request = GroupHeartbeat {
             group: SHARED.into(),
             member_id: self.id.clone(),
             member_epoch,
@@ -62,80 +62,80 @@ impl Member {
             session_timeout_ms: SESSION_MS,
             ..GroupHeartbeat::default()
         };
-        self.client.ask(Kind::GroupHeartbeat, &beat, &[]).await.map(|(reply, _)| reply)
+        self.client.call(Kind::GroupHeartbeat, &request, &[]).await.map(|(reply, _)| reply)
     }
 
     async fn leave(&mut self) {
         // Drop the membership whether or not the coordinator receives the request.
-        let left = self.beat(-1).await;
-        self.forget();
+        let left = self.heartbeat(-1).await;
+        self.reset();
         match left {
-            Ok(_) => self.client.book.mark("members left"),
-            Err(trouble) => self.fail(trouble).await,
+            Ok(_) => self.client.history.mark("members left"),
+            Err(error) => self.fail(error).await,
         }
     }
 
     /// Applies the assignment in a heartbeat response.
     async fn reconcile(&mut self, reply: GroupHeartbeatReply) {
         if self.epoch == 0 {
-            self.client.book.mark("members joined");
+            self.client.history.mark("members joined");
         }
         self.epoch = reply.member_epoch;
         let wanted: BTreeSet<u32> = reply.assigned.iter().flat_map(|of| of.partitions.iter().copied()).collect();
         self.owned.retain(|partition, _| wanted.contains(partition));
         for partition in wanted {
             if !self.owned.contains_key(&partition)
-                && let Some(position) = self.client.shared_position(partition).await
+                && let Some(position) = self.client.shared_offset(partition).await
             {
                 self.owned.insert(partition, position);
             }
         }
     }
 
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         self.epoch = 0;
         self.owned.clear();
     }
 
     /// Resets the member if it was evicted or fenced; otherwise backs off.
-    async fn fail(&mut self, trouble: Trouble) {
-        match &trouble {
-            Trouble::Refused(failure) if [Code::UnknownMember, Code::FencedMember].contains(&failure.code()) => {
-                self.client.book.mark("members that were forgotten, or fenced");
-                self.forget();
+    async fn fail(&mut self, error: RequestError) {
+        match &error {
+            RequestError::Refused(failure) if [Code::UnknownMember, Code::FencedMember].contains(&failure.code()) => {
+                self.client.history.mark("members that were forgotten, or fenced");
+                self.reset();
             }
-            _ => self.client.again(trouble).await,
+            _ => self.client.back_off(error).await,
         }
     }
 
     /// Commits the next offset, retrying until it is acknowledged or the member is evicted.
-    async fn move_on(&mut self, partition: u32) {
+    async fn commit_next(&mut self, partition: u32) {
         self.commits += 1;
         while let Some(position) = self.owned.get(&partition).copied() {
             let next = position + 1;
-            self.client.book.shared.borrow_mut()[partition as usize].sends(next);
+            self.client.history.shared.borrow_mut()[partition as usize].record_sent(next);
             let request = CommitOffsets {
                 group: SHARED.into(),
                 member_id: self.id.clone(),
                 member_epoch: self.epoch,
-                positions: vec![Position { topic: TOPIC.into(), partition, offset: next, ..Position::default() }],
+                offsets: vec![Position { topic: TOPIC.into(), partition, offset: next, ..Position::default() }],
                 sequence: self.commits,
                 ..CommitOffsets::default()
             };
-            let asked: Result<(CommitOffsetsReply, _), _> = self.client.ask(Kind::CommitOffsets, &request, &[]).await;
-            let failed = asked.map(|(reply, _)| reply.failures.into_iter().next().and_then(|failed| failed.failure));
+            let result: Result<(CommitOffsetsReply, _), _> = self.client.call(Kind::CommitOffsets, &request, &[]).await;
+            let failed = result.map(|(reply, _)| reply.failures.into_iter().next().and_then(|failed| failed.failure));
             match failed {
                 Ok(None) => {
-                    self.client.book.mark("offsets committed by members");
-                    self.client.book.shared.borrow_mut()[partition as usize].keeps(next);
+                    self.client.history.mark("offsets committed by members");
+                    self.client.history.shared.borrow_mut()[partition as usize].record_acked(next);
                     self.owned.insert(partition, next);
                     return;
                 }
                 Ok(Some(failure)) => {
-                    let trouble = self.client.refuse(failure);
-                    self.fail(trouble).await;
+                    let error = self.client.on_failure(failure);
+                    self.fail(error).await;
                 }
-                Err(trouble) => self.fail(trouble).await,
+                Err(error) => self.fail(error).await,
             }
         }
     }

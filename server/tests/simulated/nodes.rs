@@ -1,8 +1,8 @@
 //! Simulated nodes, started as `millpond serve` does, and fault injection.
 
 use crate::{
-    ask::ask,
-    book::{Book, TOPIC},
+    rpc::call,
+    history::{History, TOPIC},
     clients,
     schedule::{Fault, Schedule},
 };
@@ -14,7 +14,7 @@ use millpond::{
         config::{Security, TopicDefaults},
         mesh,
     },
-    security::Strangers,
+    security::FakeCredentials,
 };
 use millpond_log::LogConfig;
 use millpond_raft::RaftConfig;
@@ -30,37 +30,37 @@ pub(crate) const PORT: u16 = 7400;
 /// Host of the clients. Only network faults affect it.
 pub(crate) const CLIENTS: NodeId = NodeId(90);
 /// Time within which a cluster must become healthy after faults stop.
-pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(180);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Startup error of a node that could not join the cluster.
-const NOT_TAKEN_IN: &str = "cannot join the cluster";
+const JOIN_FAILED: &str = "cannot join the cluster";
 
 pub(crate) struct Nodes {
     pub(crate) sim: Sim,
     pub(crate) schedule: Schedule,
-    pub(crate) book: Rc<Book>,
+    pub(crate) history: Rc<History>,
 }
 
 impl Nodes {
     /// Starts a healthy cluster and the client workloads.
     pub(crate) fn start(schedule: &Schedule) -> Self {
-        let this = Self::found(schedule);
+        let this = Self::bootstrap(schedule);
         this.sim.set_faults(FaultPlan::survivable());
-        let (book, partitions) = (Rc::clone(&this.book), this.schedule.partitions);
-        this.sim.node(CLIENTS).start(CoreId(0), move |rt| async move { clients::start(&rt, &book, partitions) });
+        let (history, partitions) = (Rc::clone(&this.history), this.schedule.partitions);
+        this.sim.node(CLIENTS).start(CoreId(0), move |rt| async move { clients::start(&rt, &history, partitions) });
         this
     }
 
     /// Starts a healthy cluster without clients.
-    pub(crate) fn found(schedule: &Schedule) -> Self {
+    pub(crate) fn bootstrap(schedule: &Schedule) -> Self {
         let sim = Sim::new(SimConfig { seed: schedule.seed, faults: FaultPlan::none() });
         let servers = schedule.nodes.iter().map(|node| sim.node(*node).addr(PORT)).collect();
-        let book = Rc::new(Book::new(servers, schedule.partitions));
-        let this = Self { sim, schedule: schedule.clone(), book };
+        let history = Rc::new(History::new(servers, schedule.partitions));
+        let this = Self { sim, schedule: schedule.clone(), history };
         this.schedule.nodes.iter().for_each(|node| this.boot(*node));
         let count = this.schedule.nodes.len();
         this.wait_for("all nodes have joined", move |health| health.nodes.len() == count && health.nodes.iter().all(|node| node.up));
         this.create_topic();
-        this.wait_for("the topic is fully replicated", is_whole);
+        this.wait_for("the topic is fully replicated", is_healthy);
         this
     }
 
@@ -87,7 +87,7 @@ impl Nodes {
     fn config(&self, node: NodeId) -> NodeConfig {
         let at = |node: NodeId| self.sim.node(node).addr(PORT);
         let others = self.schedule.nodes.iter().filter(|other| **other != node);
-        let founds = self.schedule.nodes[0] == node;
+        let is_first = self.schedule.nodes[0] == node;
         NodeConfig {
             data: PathBuf::from("/data"),
             listen: at(node),
@@ -95,8 +95,8 @@ impl Nodes {
             log: LogConfig {
                 journal_file_bytes: 1 << 20,
                 journal_files_max: 8,
-                flush_bytes_max: 1 << 17,
-                settle_bytes: 32 << 10,
+                commit_bytes_max: 1 << 17,
+                flush_threshold_bytes: 32 << 10,
                 trash_step_bytes: 16 << 10,
                 disk_reserve_bytes: 0,
                 maintain_every: Duration::from_secs(1),
@@ -107,9 +107,9 @@ impl Nodes {
             ip: at(node).ip(),
             tls: false,
             authenticate: false,
-            strangers: Strangers::new(&[0; 32]),
+            fake_credentials: FakeCredentials::new(&[0; 32]),
             rack: String::new(),
-            join: if founds { Vec::new() } else { others.map(|other| at(*other)).collect() },
+            join: if is_first { Vec::new() } else { others.map(|other| at(*other)).collect() },
             replace: None,
             new_cluster: false,
             memory_bytes: 128 << 20,
@@ -122,38 +122,38 @@ impl Nodes {
 
     /// Waits until any node's cluster description satisfies `enough`.
     pub(crate) fn wait_for(&self, what: &str, enough: impl Fn(&DescribeClusterReply) -> bool + 'static) {
-        let servers = self.book.servers.clone();
-        let asked = self.sim.block_on(CLIENTS, move |rt| async move {
-            let mut said = "no node responded".to_owned();
-            let until = rt.mono() + WHOLE_WITHIN.as_nanos() as u64;
+        let servers = self.history.servers.clone();
+        let result = self.sim.block_on(CLIENTS, move |rt| async move {
+            let mut last = "no node responded".to_owned();
+            let until = rt.mono() + RECOVERY_TIMEOUT.as_nanos() as u64;
             while rt.mono() < until {
                 for at in &servers {
-                    match ask::<DescribeClusterReply>(&rt, *at, Kind::DescribeCluster, &DescribeCluster {}, &[]).await {
+                    match call::<DescribeClusterReply>(&rt, *at, Kind::DescribeCluster, &DescribeCluster {}, &[]).await {
                         Ok((health, _)) if enough(&health) => return Ok(()),
-                        Ok((health, _)) => said = format!("{health:?}"),
+                        Ok((health, _)) => last = format!("{health:?}"),
                         Err(_) => {}
                     }
                 }
                 rt.sleep(Duration::from_millis(200)).await;
             }
-            Err(said)
+            Err(last)
         });
-        if let Err(said) = asked.unwrap() {
-            panic!("timed out waiting until {what}: {said}; halted: {:?}", self.ended());
+        if let Err(last) = result.unwrap() {
+            panic!("timed out waiting until {what}: {last}; halted: {:?}", self.halt_reasons());
         }
     }
 
     /// Returns each node's halt reason, if it has halted.
-    fn ended(&self) -> Vec<Option<String>> {
+    fn halt_reasons(&self) -> Vec<Option<String>> {
         self.schedule.nodes.iter().map(|node| self.sim.halted(*node)).collect()
     }
 
     fn create_topic(&self) {
-        let (at, partitions) = (self.book.servers[0], self.schedule.partitions);
+        let (at, partitions) = (self.history.servers[0], self.schedule.partitions);
         // The records' timestamps are those of the start, and clocks may be set back.
         let settings = vec![Setting { name: "message.timestamp.after.max.ms".into(), value: i64::MAX.to_string(), ..Setting::default() }];
         let request = CreateTopic { name: TOPIC.into(), partitions, replication: 3, settings, ..CreateTopic::default() };
-        let made = self.sim.block_on(CLIENTS, move |rt| async move { ask::<TopicReply>(&rt, at, Kind::CreateTopic, &request, &[]).await });
+        let made = self.sim.block_on(CLIENTS, move |rt| async move { call::<TopicReply>(&rt, at, Kind::CreateTopic, &request, &[]).await });
         made.unwrap().unwrap();
     }
 
@@ -163,21 +163,21 @@ impl Nodes {
             return;
         }
         if let Some(why) = self.sim.halted(node) {
-            assert!(why.contains(NOT_TAKEN_IN), "node {node} halted: {why}");
-            self.book.mark("failed joins");
+            assert!(why.contains(JOIN_FAILED), "node {node} halted: {why}");
+            self.history.mark("failed joins");
         }
         self.sim.restart(node);
         self.boot(node);
     }
 
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_faults(&self) {
         self.sim.heal_all();
-        self.schedule.nodes.iter().for_each(|node| self.sim.node(*node).disk().calm());
+        self.schedule.nodes.iter().for_each(|node| self.sim.node(*node).disk().clear_faults());
     }
 
     /// Injects a fault.
     pub(crate) fn perform(&self, what: &Fault) {
-        let (sim, mark) = (&self.sim, |mark| self.book.mark(mark));
+        let (sim, mark) = (&self.sim, |mark| self.history.mark(mark));
         match what {
             Fault::Crash(node) => {
                 mark("power cuts");
@@ -194,13 +194,13 @@ impl Nodes {
                 mark("cuts of links");
                 sim.cut(*from, *to);
             }
-            Fault::Isolate { node, deaf, mute } => {
+            Fault::Isolate { node, inbound, outbound } => {
                 mark("nodes cut off");
                 for other in self.schedule.nodes.iter().chain([&CLIENTS]).filter(|other| *other != node) {
-                    if *mute {
+                    if *outbound {
                         sim.cut(*node, *other);
                     }
-                    if *deaf {
+                    if *inbound {
                         sim.cut(*other, *node);
                     }
                 }
@@ -217,13 +217,13 @@ impl Nodes {
             }
             Fault::SlowDisk(node, times) => sim.node(*node).disk().slow_down(*times),
             Fault::JumpClock(node, ms) => sim.node(*node).jump_wall(*ms),
-            Fault::Mend => self.mend(),
+            Fault::Heal => self.clear_faults(),
             Fault::UpAll => self.schedule.nodes.iter().for_each(|node| self.up(*node)),
         }
     }
 }
 
 /// Returns whether all nodes are up and every partition has a leader and all replicas in sync.
-pub(crate) fn is_whole(health: &DescribeClusterReply) -> bool {
+pub(crate) fn is_healthy(health: &DescribeClusterReply) -> bool {
     health.nodes.iter().all(|node| node.up) && health.leaderless.is_empty() && health.under_replicated.is_empty()
 }

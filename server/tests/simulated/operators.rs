@@ -1,8 +1,8 @@
 //! Operator and machine failures that the fault schedule does not cover: lost disks and large clock skew.
 
 use crate::{
-    ask::ask,
-    book::TOPIC,
+    rpc::call,
+    history::TOPIC,
     clients::{Client, batch},
     deposed::cluster,
     nodes::{CLIENTS, Nodes},
@@ -17,10 +17,10 @@ const RECORDS: u64 = 5;
 impl Nodes {
     /// Appends records, one after the other.
     fn write(&self) {
-        self.ask_all(|client| async move {
+        self.with_client(|client| async move {
             for n in 0..RECORDS {
-                while let Err(trouble) = client.produce(0, &batch(n, None)).await {
-                    client.again(trouble).await;
+                while let Err(error) = client.produce(0, &batch(n, None)).await {
+                    client.back_off(error).await;
                 }
             }
         });
@@ -28,14 +28,14 @@ impl Nodes {
 
     /// Returns the partition's start offset (`time_ms` -2) or end offset (-1).
     fn offset(&self, time_ms: i64) -> u64 {
-        self.ask_all(move |client: Client| async move {
-            let asked = ListOffset { topic: TOPIC.into(), partition: 0, time_ms, ..ListOffset::default() };
-            let request = ListOffsets { partitions: vec![asked] };
+        self.with_client(move |client: Client| async move {
+            let queried = ListOffset { topic: TOPIC.into(), partition: 0, time_ms, ..ListOffset::default() };
+            let request = ListOffsets { partitions: vec![queried] };
             loop {
-                match client.ask::<ListOffsetsReply>(Kind::ListOffsets, &request, &[]).await {
+                match client.call::<ListOffsetsReply>(Kind::ListOffsets, &request, &[]).await {
                     Ok((reply, _)) if reply.results[0].failure.is_none() => return reply.results[0].offset,
                     Ok(_) => client.rt.sleep(Duration::from_millis(100)).await,
-                    Err(trouble) => client.again(trouble).await,
+                    Err(error) => client.back_off(error).await,
                 }
             }
         })
@@ -118,13 +118,13 @@ fn bootstrap_node_without_its_disk_starts_no_second_cluster() {
 fn partitions_behind_a_cut_link_are_not_reported_as_leaderless() {
     for seed in 0..3 {
         let nodes = cluster(seed);
-        let (asked, other) = (nodes.schedule.nodes[seed as usize], nodes.schedule.nodes[(seed as usize + 1) % 3]);
-        nodes.sim.cut(asked, other);
-        nodes.sim.cut(other, asked);
+        let (queried, other) = (nodes.schedule.nodes[seed as usize], nodes.schedule.nodes[(seed as usize + 1) % 3]);
+        nodes.sim.cut(queried, other);
+        nodes.sim.cut(other, queried);
         nodes.run_for(Duration::from_secs(20));
-        let at = nodes.book.servers[seed as usize];
+        let at = nodes.history.servers[seed as usize];
         let health = nodes.sim.block_on(CLIENTS, move |rt| async move {
-            ask::<DescribeClusterReply>(&rt, at, Kind::DescribeCluster, &DescribeCluster {}, &[]).await.unwrap().0
+            call::<DescribeClusterReply>(&rt, at, Kind::DescribeCluster, &DescribeCluster {}, &[]).await.unwrap().0
         });
         let health = health.unwrap();
         assert!(health.leaderless.is_empty() && health.nodes.iter().all(|node| node.up), "seed {seed}: {health:?}");

@@ -13,10 +13,10 @@ fn faults_never_overlap_on_a_node_and_end_in_time() {
         assert!(faults.len() >= 2, "seed {seed}: {faults:?}");
         for (n, fault) in faults.iter().enumerate() {
             assert!(fault.begin <= fault.end && fault.end < 30_000, "seed {seed}: {fault:?}");
-            assert!(fault.node < 3 && fault.towards != Towards::Node(fault.node), "seed {seed}: {fault:?}");
+            assert!(fault.node < 3 && fault.destination != Destination::Node(fault.node), "seed {seed}: {fault:?}");
             seen.insert(fault.kind);
             for other in &faults[..n] {
-                assert!(!other.meets(fault), "seed {seed}: {other:?} and {fault:?}");
+                assert!(!other.conflicts_with(fault), "seed {seed}: {other:?} and {fault:?}");
                 two_at_once += u32::from(other.overlaps(fault));
             }
         }

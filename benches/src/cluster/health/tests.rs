@@ -13,12 +13,12 @@ fn healthy() -> (DescribeClusterReply, MetadataReply) {
 #[test]
 fn health_problems_are_reported() {
     let (cluster, metadata) = healthy();
-    assert_eq!(missing(&cluster, &metadata, 3), None);
+    assert_eq!(find_problem(&cluster, &metadata, 3), None);
     let gone = || vec![TopicPartitions { topic: "t".into(), partitions: vec![0] }];
     let with = |change: &dyn Fn(&mut DescribeClusterReply, &mut MetadataReply)| {
         let (mut cluster, mut metadata) = healthy();
         change(&mut cluster, &mut metadata);
-        missing(&cluster, &metadata, 3).expect("a problem is reported")
+        find_problem(&cluster, &metadata, 3).expect("a problem is reported")
     };
     assert_eq!(with(&|c, _| c.nodes[1].up = false), "2 of 3 nodes are up");
     assert_eq!(with(&|c, _| c.meta_leader = 0), "no leader for the meta group");

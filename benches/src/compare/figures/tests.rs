@@ -1,9 +1,9 @@
 use super::*;
-use crate::{compare::driver::Said, machine::usage::Cpu};
+use crate::{compare::driver::DriverReport, machine::usage::Cpu};
 
 fn measured() -> Measured {
-    let times = Times { count: 9, p50_ns: 1_000, p99_ns: 2_000, p999_ns: 3_000 };
-    let said = Said {
+    let times = Latencies { count: 9, p50_ns: 1_000, p99_ns: 2_000, p999_ns: 3_000 };
+    let report = DriverReport {
         client: "a client".into(),
         on: Vec::new(),
         seconds: 2.0,
@@ -15,7 +15,7 @@ fn measured() -> Measured {
         end_to_end: Some(times),
     };
     let cpu = |user_s| Cpu { user_s, system_s: 1.0 };
-    Measured { said, system_cpu: cpu(2.0), driver_cpu: cpu(0.5), rss_bytes: 4096 }
+    Measured { report, system_cpu: cpu(2.0), driver_cpu: cpu(0.5), rss_bytes: 4096 }
 }
 
 fn value(values: &[Value], name: &str) -> f64 {
@@ -24,7 +24,7 @@ fn value(values: &[Value], name: &str) -> f64 {
 
 #[test]
 fn throughput_is_in_bytes_and_cpu_for_a_million_records() {
-    let values = flood("java", 1024, &measured());
+    let values = full_speed("java", 1024, &measured());
     assert_eq!(value(&values, "java: throughput"), 256e6);
     assert_eq!(value(&values, "java: server CPU per million records"), 6.0);
     assert_eq!(value(&values, "java: client CPU per million records"), 3.0);
@@ -33,7 +33,7 @@ fn throughput_is_in_bytes_and_cpu_for_a_million_records() {
 
 #[test]
 fn fixed_rate_targets_apply_to_ack_and_end_to_end_p99() {
-    let values = pace("java", &measured());
+    let values = fixed_rate("java", &measured());
     let judged: Vec<&str> = values.iter().filter(|value| value.bound != Kind::None).map(|value| value.name.as_str()).collect();
     assert_eq!(judged, ["java: ack at the rate, p99", "java: end to end at the rate, p99"]);
     assert_eq!(value(&values, "java: reached at the rate"), 250_000.0);
@@ -43,7 +43,7 @@ fn fixed_rate_targets_apply_to_ack_and_end_to_end_p99() {
 fn rows_contain_runs_and_targets_of_each_system() {
     let turn = |value| vec![Value::new("throughput", Unit::BytesPerS, value, Kind::Throughput)];
     let rounds = [vec![turn(1.0), turn(2.0)], vec![turn(3.0), turn(4.0)]];
-    let bounds = [Bounds::default(), Bounds { throughput: Some(5.0), ..Bounds::default() }];
+    let bounds = [Targets::default(), Targets { throughput: Some(5.0), ..Targets::default() }];
     let rows = rows(&rounds, &bounds);
     assert_eq!(rows.len(), 1);
     assert_eq!(rows[0].figures[0], Figure { turns: vec![1.0, 3.0], wanted: None });
@@ -54,7 +54,7 @@ fn rows_contain_runs_and_targets_of_each_system() {
 fn system_that_misses_the_rate_is_reported() {
     let figure = |value| Figure { turns: vec![value], wanted: None };
     let row = |unit| Row { name: "java: reached".into(), unit, figures: vec![figure(499.0), figure(101.0), figure(717.0)] };
-    let systems: Vec<Side> = ["we", "they", "others"].map(|name| Side { name: name.into(), on: Vec::new() }).into();
+    let systems: Vec<SystemInfo> = ["we", "they", "others"].map(|name| SystemInfo { name: name.into(), on: Vec::new() }).into();
     let remarks = remarks(&[row(Unit::RecordsPerS), row(Unit::Ns)], &systems, 500);
     assert_eq!(remarks.len(), 2, "{remarks:?}");
     assert_eq!(remarks[0], "they reached 101/s at a target rate of 500 (java: reached): its latencies include queueing delay");

@@ -1,16 +1,16 @@
 use super::*;
 use std::path::Path;
 
-fn kafka(syncs: Syncs) -> Kafka {
+fn kafka(syncs: SyncPolicy) -> Kafka {
     Kafka { jars: Jars { dir: "/jars".into(), version: "4.1.1".into(), java: "17".into() }, syncs, drivers: Vec::new() }
 }
 
 #[test]
 fn sync_policy_changes_one_setting() {
     let dir = tempfile::tempdir().expect("a directory");
-    let home = Home::new(dir.path(), 2).expect("ports are free");
-    let lines = |syncs| kafka(syncs).settings(&home).lines().map(str::to_owned).collect::<Vec<_>>();
-    let (never, each) = (lines(Syncs::Never), lines(Syncs::EachAck));
+    let instance = Instance::new(dir.path(), 2).expect("ports are free");
+    let lines = |syncs| kafka(syncs).settings(&instance).lines().map(str::to_owned).collect::<Vec<_>>();
+    let (never, each) = (lines(SyncPolicy::Never), lines(SyncPolicy::EachAck));
     assert_eq!(each[..never.len()], never);
     assert_eq!(each[never.len()..], ["log.flush.interval.messages=1"]);
     assert!(never.contains(&format!("log.dirs={}", dir.path().join("data").display())), "{never:?}");
@@ -25,5 +25,5 @@ fn an_id_is_128_bits_in_base64() {
 
 #[test]
 fn all_jars_are_on_the_class_path() {
-    assert_eq!(kafka(Syncs::Never).jars.class_path(), Path::new("/jars/*"));
+    assert_eq!(kafka(SyncPolicy::Never).jars.class_path(), Path::new("/jars/*"));
 }

@@ -14,7 +14,7 @@ fn the_version_of_java_is_read() {
 
 #[test]
 fn missing_tool_error_includes_name_and_advice() {
-    let error = wait(says("no-such-tool-anywhere", &["-version"], "install it")).expect_err("it is not there");
+    let error = wait(tool_output("no-such-tool-anywhere", &["-version"], "install it")).expect_err("it is not there");
     let text = error.to_string();
     assert!(text.contains("`no-such-tool-anywhere` is missing") && text.ends_with("install it"), "{text}");
 }
@@ -23,12 +23,12 @@ fn missing_tool_error_includes_name_and_advice() {
 fn failed_download_leaves_no_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let wanted = dir.path().join("jars");
-    let failed = wait(fetched(&wanted, async |part: &Path| {
+    let failed = wait(fill_atomically(&wanted, async |part: &Path| {
         fs::write(part.join("half"), "").context("writing")?;
         bail!("the network is gone")
     }));
     assert!(failed.is_err());
     assert_eq!(fs::read_dir(dir.path()).expect("readable").count(), 0);
-    wait(fetched(&wanted, async |part: &Path| fs::write(part.join("whole"), "").context("writing"))).expect("nothing fails");
+    wait(fill_atomically(&wanted, async |part: &Path| fs::write(part.join("whole"), "").context("writing"))).expect("nothing fails");
     assert!(wanted.join("whole").exists());
 }

@@ -22,16 +22,16 @@ fn a_request_has_its_length_its_header_and_its_body() {
 
 #[test]
 fn leaders_are_counted() {
-    assert_eq!(Answer(&metadata(&[1, 1, 1])).led().expect("well-formed"), 3);
-    assert_eq!(Answer(&metadata(&[1, -1])).led().expect("well-formed"), 1);
-    assert_eq!(Answer(&metadata(&[])).brokers().expect("well-formed"), 1);
+    assert_eq!(Response(&metadata(&[1, 1, 1])).leader_count().expect("well-formed"), 3);
+    assert_eq!(Response(&metadata(&[1, -1])).leader_count().expect("well-formed"), 1);
+    assert_eq!(Response(&metadata(&[])).brokers().expect("well-formed"), 1);
 }
 
 #[test]
 fn truncated_response_is_an_error_at_every_length() {
     let whole = metadata(&[1, 2]);
     for len in 0..whole.len() {
-        assert!(Answer(&whole[..len]).led().is_err(), "after {len} bytes");
+        assert!(Response(&whole[..len]).leader_count().is_err(), "after {len} bytes");
     }
 }
 
@@ -39,5 +39,5 @@ fn truncated_response_is_an_error_at_every_length() {
 fn produce_error_code_is_parsed() {
     let mut body = Body::default();
     body.count(1).text("events").count(1).int(0).short(6);
-    assert_eq!(Answer(&body.0).produced().expect("well-formed"), 6);
+    assert_eq!(Response(&body.0).produce_error_code().expect("well-formed"), 6);
 }

@@ -30,16 +30,16 @@ impl std::fmt::Display for Id {
 
 /// The delivery guarantees of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Promise {
+pub(crate) struct Guarantee {
     /// Acknowledged records survive a crash, because the ack follows the sync.
     pub(crate) durable: bool,
     /// Records are in order and never duplicated.
-    pub(crate) once: bool,
+    pub(crate) idempotent: bool,
 }
 
 /// Outcome of a send, as known to the producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum SendOutcome {
     /// The record may or may not be in the log.
     Unknown,
     /// The record was acknowledged, with its offset if the server returned one.
@@ -51,13 +51,13 @@ pub(crate) enum Fate {
 /// The records of one producer in one partition.
 #[derive(Debug)]
 struct Sender {
-    promise: Promise,
-    fates: Vec<Fate>,
+    guarantee: Guarantee,
+    outcomes: Vec<SendOutcome>,
 }
 
 /// Model of one partition of one topic incarnation.
 #[derive(Debug, Default)]
-pub(crate) struct Lane {
+pub(crate) struct PartitionModel {
     senders: BTreeMap<u32, Sender>,
     /// Records observed by readers, by offset.
     seen: BTreeMap<u64, Id>,
@@ -72,14 +72,14 @@ const SLOW_COMMIT: Duration = Duration::from_millis(500);
 
 /// Bounds on a group's committed offset for one partition.
 #[derive(Clone, Debug, Default)]
-struct Position {
+struct OffsetModel {
     acked: Option<u64>,
     attempted: u64,
     /// Latency of slow commits by offset, which helps diagnose a committed offset that regressed.
     slow: BTreeMap<u64, Duration>,
 }
 
-impl Position {
+impl OffsetModel {
     /// Returns a note for error messages if the commit of `offset` was slow.
     fn history(&self, offset: Option<u64>) -> String {
         let slow = offset.and_then(|offset| self.slow.get(&offset));
@@ -90,8 +90,8 @@ impl Position {
 /// Whether a topic exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
-    There,
-    Gone,
+    Present,
+    Absent,
     /// A create or delete request has no response yet.
     Unknown,
 }
@@ -107,7 +107,7 @@ pub(crate) struct Read<'a> {
 
 /// Counters for the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Sums {
+pub(crate) struct Totals {
     pub(crate) sent: u64,
     pub(crate) acked: u64,
     /// Records whose delivery failed from the producer's view; in a passing run, only tolerated failures.
@@ -120,7 +120,7 @@ pub(crate) struct Sums {
     pub(crate) topics_deleted: u64,
 }
 
-impl Sums {
+impl Totals {
     /// Adds `more` to these counters.
     pub(crate) fn add(&mut self, more: Self) {
         self.sent += more.sent;
@@ -136,12 +136,12 @@ impl Sums {
 
 /// The number of violations found and descriptions of the first few.
 #[derive(Debug, Default)]
-pub(crate) struct Wrong {
+pub(crate) struct Violations {
     pub(crate) listed: Vec<String>,
     pub(crate) count: u64,
 }
 
-impl Wrong {
+impl Violations {
     pub(crate) fn add(&mut self, what: String) {
         self.count += 1;
         if self.listed.len() < LISTED_MAX {
@@ -160,15 +160,15 @@ impl Wrong {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// Keyed by label: `topic#incarnation/partition`.
-    lanes: BTreeMap<String, Lane>,
+    partitions: BTreeMap<String, PartitionModel>,
     /// Incarnation and presence of each topic, by name.
     topics: BTreeMap<String, (u32, Presence)>,
     /// Committed offsets, keyed by group and label.
-    positions: BTreeMap<(String, String), Position>,
-    pub(crate) wrong: Wrong,
+    offsets: BTreeMap<(String, String), OffsetModel>,
+    pub(crate) violations: Violations,
     /// Counts of tolerated delivery failures, by reason.
-    pub(crate) excuses: BTreeMap<String, u64>,
-    pub(crate) sums: Sums,
+    pub(crate) tolerated_failures: BTreeMap<String, u64>,
+    pub(crate) sums: Totals,
 }
 
 /// The key of a record.
@@ -203,7 +203,7 @@ pub(crate) fn value(label: &str, id: Id) -> String {
 }
 
 /// Parses the partition label and record id at the start of a value.
-fn name(value: &[u8]) -> Option<(&str, Id)> {
+fn parse_identity(value: &[u8]) -> Option<(&str, Id)> {
     let end = value.iter().position(|byte| *byte == b'|')?;
     let mut words = std::str::from_utf8(&value[..end]).ok()?.split(' ');
     let (label, producer, number) = (words.next()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
@@ -216,52 +216,52 @@ impl Ledger {
         format!("{topic}#{}/{partition}", self.topics.get(topic).map_or(0, |(life, _)| *life))
     }
 
-    fn lane(&mut self, label: &str) -> &mut Lane {
-        if !self.lanes.contains_key(label) {
-            self.lanes.insert(label.to_owned(), Lane::default());
+    fn partition_mut(&mut self, label: &str) -> &mut PartitionModel {
+        if !self.partitions.contains_key(label) {
+            self.partitions.insert(label.to_owned(), PartitionModel::default());
         }
-        self.lanes.get_mut(label).expect("inserted if it was missing")
+        self.partitions.get_mut(label).expect("inserted if it was missing")
     }
 
     /// Registers a record before it is passed to the client.
-    pub(crate) fn sending(&mut self, label: &str, producer: u32, promise: Promise) -> Id {
+    pub(crate) fn sending(&mut self, label: &str, producer: u32, guarantee: Guarantee) -> Id {
         self.sums.sent += 1;
-        let sender = self.lane(label).senders.entry(producer).or_insert(Sender { promise, fates: Vec::new() });
-        sender.fates.push(Fate::Unknown);
-        Id { producer, number: sender.fates.len() as u32 - 1 }
+        let sender = self.partition_mut(label).senders.entry(producer).or_insert(Sender { guarantee, outcomes: Vec::new() });
+        sender.outcomes.push(SendOutcome::Unknown);
+        Id { producer, number: sender.outcomes.len() as u32 - 1 }
     }
 
     /// Records the outcome of a send.
-    pub(crate) fn decided(&mut self, label: &str, id: Id, fate: Fate) {
-        let acked = matches!(fate, Fate::Acked(_));
+    pub(crate) fn record_outcome(&mut self, label: &str, id: Id, outcome: SendOutcome) {
+        let acked = matches!(outcome, SendOutcome::Acked(_));
         self.sums.acked += u64::from(acked);
         self.sums.undelivered += u64::from(!acked);
-        let lane = self.lane(label);
-        let known = lane.senders.get_mut(&id.producer).and_then(|s| s.fates.get_mut(id.number as usize));
-        *known.expect("a record is registered before its outcome is recorded") = fate;
-        if let Fate::Refused = fate
-            && let Some(offset) = lane.seen.iter().find_map(|(offset, seen)| (*seen == id).then_some(*offset))
+        let partition = self.partition_mut(label);
+        let known = partition.senders.get_mut(&id.producer).and_then(|s| s.outcomes.get_mut(id.number as usize));
+        *known.expect("a record is registered before its outcome is recorded") = outcome;
+        if let SendOutcome::Refused = outcome
+            && let Some(offset) = partition.seen.iter().find_map(|(offset, seen)| (*seen == id).then_some(*offset))
         {
-            self.wrong.add(format!("{label}@{offset}: {id} was refused as having no effect, and a reader had seen it"));
+            self.violations.add(format!("{label}@{offset}: {id} was refused as having no effect, and a reader had seen it"));
         }
     }
 
     /// Counts a tolerated delivery failure.
-    pub(crate) fn excuse(&mut self, why: String) {
-        let known = self.excuses.len() < LISTED_MAX || self.excuses.contains_key(&why);
-        *self.excuses.entry(if known { why } else { "other reasons".into() }).or_default() += 1;
+    pub(crate) fn tolerate_failure(&mut self, why: String) {
+        let known = self.tolerated_failures.len() < LISTED_MAX || self.tolerated_failures.contains_key(&why);
+        *self.tolerated_failures.entry(if known { why } else { "other reasons".into() }).or_default() += 1;
     }
 
     /// Records that a topic is about to be created, which starts a new incarnation.
     pub(crate) fn creating(&mut self, topic: &str) {
-        let life = self.topics.get(topic).map_or(0, |(life, _)| life + 1);
-        self.topics.insert(topic.to_owned(), (life, Presence::Unknown));
+        let incarnation = self.topics.get(topic).map_or(0, |(incarnation, _)| incarnation + 1);
+        self.topics.insert(topic.to_owned(), (incarnation, Presence::Unknown));
     }
 
     /// Records that a topic was created.
     pub(crate) fn created(&mut self, topic: &str) {
         self.sums.topics_created += 1;
-        self.set(topic, Presence::There);
+        self.set(topic, Presence::Present);
     }
 
     /// Records that a topic is about to be deleted.
@@ -272,9 +272,9 @@ impl Ledger {
     /// Records that a topic was deleted, and forgets its records.
     pub(crate) fn deleted(&mut self, topic: &str) {
         self.sums.topics_deleted += 1;
-        self.set(topic, Presence::Gone);
+        self.set(topic, Presence::Absent);
         let prefix = format!("{topic}#");
-        self.lanes.retain(|label, _| !label.starts_with(&prefix));
+        self.partitions.retain(|label, _| !label.starts_with(&prefix));
     }
 
     fn set(&mut self, topic: &str, presence: Presence) {
@@ -285,82 +285,82 @@ impl Ledger {
 
     /// Returns whether a topic exists.
     pub(crate) fn presence(&self, topic: &str) -> Presence {
-        self.topics.get(topic).map_or(Presence::Gone, |(_, presence)| *presence)
+        self.topics.get(topic).map_or(Presence::Absent, |(_, presence)| *presence)
     }
 
     /// Records a request to delete the records below `before`.
     pub(crate) fn trimming(&mut self, label: &str, before: u64) {
-        let trimmed = &mut self.lane(label).trimmed;
+        let trimmed = &mut self.partition_mut(label).trimmed;
         trimmed.1 = trimmed.1.max(before);
     }
 
     /// Records an acknowledged trim with the new log start offset.
     pub(crate) fn trimmed(&mut self, label: &str, start: u64) {
         self.sums.trims += 1;
-        let trimmed = &mut self.lane(label).trimmed;
+        let trimmed = &mut self.partition_mut(label).trimmed;
         trimmed.0 = trimmed.0.max(start);
     }
 
     /// Records that an offset is about to be committed.
     pub(crate) fn committing(&mut self, group: &str, label: &str, offset: u64) {
-        let position = self.positions.entry((group.to_owned(), label.to_owned())).or_default();
-        position.attempted = position.attempted.max(offset);
+        let commits = self.offsets.entry((group.to_owned(), label.to_owned())).or_default();
+        commits.attempted = commits.attempted.max(offset);
     }
 
     /// Records an acknowledged offset commit.
     pub(crate) fn committed(&mut self, group: &str, label: &str, offset: u64, took: Duration) {
         self.sums.commits += 1;
-        let position = self.positions.entry((group.to_owned(), label.to_owned())).or_default();
+        let commits = self.offsets.entry((group.to_owned(), label.to_owned())).or_default();
         if took >= SLOW_COMMIT {
-            position.slow.insert(offset, took);
+            commits.slow.insert(offset, took);
         }
-        position.acked = Some(position.acked.map_or(offset, |acked| acked.max(offset)));
+        commits.acked = Some(commits.acked.map_or(offset, |acked| acked.max(offset)));
     }
 
     /// Returns a group's acknowledged committed offsets, by label.
     pub(crate) fn acked(&self, group: &str) -> BTreeMap<String, u64> {
-        let of_group = self.positions.iter().filter(|((name, _), _)| name == group);
-        of_group.filter_map(|((_, label), position)| Some((label.clone(), position.acked?))).collect()
+        let of_group = self.offsets.iter().filter(|((name, _), _)| name == group);
+        of_group.filter_map(|((_, label), commits)| Some((label.clone(), commits.acked?))).collect()
     }
 
     /// Checks that a member's position is not below the offset committed before the partition was assigned to it.
-    pub(crate) fn stands(&mut self, group: &str, label: &str, offset: u64, committed: u64) {
-        self.wrong.unless(offset >= committed, || {
+    pub(crate) fn check_member_position(&mut self, group: &str, label: &str, offset: u64, committed: u64) {
+        self.violations.unless(offset >= committed, || {
             format!("group {group}, {label}: member is at offset {offset}, but {committed} was committed before")
         });
     }
 
     /// Checks that a fetched offset is not below the offset committed before the fetch.
-    pub(crate) fn told(&mut self, group: &str, label: &str, told: Option<u64>, committed: u64) {
-        if told.is_none_or(|told| told < committed) {
-            let history = self.positions.get(&(group.to_owned(), label.to_owned())).map(|p| p.history(told)).unwrap_or_default();
-            let asked = format!("but {committed} was committed before the request{history}");
-            self.wrong.add(format!("group {group}, {label}: offset fetch returned {told:?}, {asked}"));
+    pub(crate) fn check_fetched_offset(&mut self, group: &str, label: &str, fetched: Option<u64>, committed: u64) {
+        if fetched.is_none_or(|fetched| fetched < committed) {
+            let history = self.offsets.get(&(group.to_owned(), label.to_owned())).map(|p| p.history(fetched)).unwrap_or_default();
+            let detail = format!("but {committed} was committed before the request{history}");
+            self.violations.add(format!("group {group}, {label}: offset fetch returned {fetched:?}, {detail}"));
         }
     }
 
     /// Checks that a reader received the expected next offset.
-    pub(crate) fn reads_on(&mut self, label: &str, due: u64, offset: u64) {
-        self.wrong.unless(offset == due, || format!("{label}: a reader got offset {offset}, expected {due}"));
+    pub(crate) fn check_next_offset(&mut self, label: &str, expected: u64, offset: u64) {
+        self.violations.unless(offset == expected, || format!("{label}: a reader got offset {offset}, expected {expected}"));
     }
 
     /// Returns the highest end offset of a partition that readers have observed.
     pub(crate) fn end(&self, label: &str) -> u64 {
-        self.lanes.get(label).map_or(0, |lane| lane.end)
+        self.partitions.get(label).map_or(0, |partition| partition.end)
     }
 
     /// Records a read and checks it against what was sent and read before. Returns the record's id if it is valid.
-    pub(crate) fn seen(&mut self, label: &str, read: &Read<'_>) -> Option<Id> {
+    pub(crate) fn record_read(&mut self, label: &str, read: &Read<'_>) -> Option<Id> {
         self.sums.read += 1;
         match self.check(label, read) {
             Ok(id) => {
-                let lane = self.lane(label);
-                lane.seen.insert(read.offset, id);
-                lane.end = lane.end.max(read.offset + 1);
+                let partition = self.partition_mut(label);
+                partition.seen.insert(read.offset, id);
+                partition.end = partition.end.max(read.offset + 1);
                 Some(id)
             }
             Err(what) => {
-                self.wrong.add(format!("{label}@{}: {what}", read.offset));
+                self.violations.add(format!("{label}@{}: {what}", read.offset));
                 None
             }
         }
@@ -369,45 +369,45 @@ impl Ledger {
     fn check(&self, label: &str, read: &Read<'_>) -> Result<Id, String> {
         let bytes = read.value.unwrap_or_default();
         let head = || String::from_utf8_lossy(&bytes[..bytes.len().min(60)]).into_owned();
-        let (lane, id) = name(bytes).ok_or_else(|| format!("a record that was never sent: {:?}", head()))?;
-        if lane != label {
-            return Err(format!("a record of {lane}: {:?}", head()));
+        let (partition, id) = parse_identity(bytes).ok_or_else(|| format!("a record that was never sent: {:?}", head()))?;
+        if partition != label {
+            return Err(format!("a record of {partition}: {:?}", head()));
         }
-        let fate = self.lanes.get(label).and_then(|lane| lane.senders.get(&id.producer)?.fates.get(id.number as usize));
-        match fate {
+        let outcome = self.partitions.get(label).and_then(|partition| partition.senders.get(&id.producer)?.outcomes.get(id.number as usize));
+        match outcome {
             None => return Err(format!("{id} was never sent")),
-            Some(Fate::Refused) => return Err(format!("{id} was refused as having no effect, and is there")),
-            Some(Fate::Unknown | Fate::Acked(_)) => {}
+            Some(SendOutcome::Refused) => return Err(format!("{id} was refused as having no effect, and is there")),
+            Some(SendOutcome::Unknown | SendOutcome::Acked(_)) => {}
         }
         if value(label, id).as_bytes() != bytes || key(id).as_deref().map(str::as_bytes) != read.key || time_ms(id) != read.time_ms {
             return Err(format!("{id} has other bytes than were sent"));
         }
-        match self.lanes.get(label).and_then(|lane| lane.seen.get(&read.offset)) {
+        match self.partitions.get(label).and_then(|partition| partition.seen.get(&read.offset)) {
             Some(before) if *before != id => Err(format!("{id}, where a reader saw {before} before")),
             _ => Ok(id),
         }
     }
 
     /// Checks a complete read of a partition, in read order, given the start and end offsets that the server reported.
-    pub(crate) fn check_lane(&mut self, label: &str, bounds: (u64, u64), reads: &[(u64, Id)]) {
+    pub(crate) fn check_partition(&mut self, label: &str, bounds: (u64, u64), reads: &[(u64, Id)]) {
         let (start, end) = bounds;
-        let mut wrong = std::mem::take(&mut self.wrong);
-        let lane = self.lane(label);
-        let (least, most) = lane.trimmed;
-        wrong.unless((least..=most).contains(&start), || format!("{label} starts at {start}; it was trimmed to {least}, or up to {most}"));
-        wrong.unless(end >= lane.end, || format!("{label} ends at {end}; a reader saw it end at {} or later", lane.end));
-        let mut due = start;
+        let mut violations = std::mem::take(&mut self.violations);
+        let partition = self.partition_mut(label);
+        let (least, most) = partition.trimmed;
+        violations.unless((least..=most).contains(&start), || format!("{label} starts at {start}; it was trimmed to {least}, or up to {most}"));
+        violations.unless(end >= partition.end, || format!("{label} ends at {end}; a reader saw it end at {} or later", partition.end));
+        let mut expected = start;
         for (offset, id) in reads {
-            wrong.unless(*offset == due, || format!("{label}@{offset}: {id}, expected offset {due}"));
-            due = offset + 1;
+            violations.unless(*offset == expected, || format!("{label}@{offset}: {id}, expected offset {expected}"));
+            expected = offset + 1;
         }
-        wrong.unless(due == end, || format!("{label}: reading ended at {due}, before the end at {end}"));
-        let held: BTreeMap<u64, Id> = reads.iter().copied().collect();
-        for (producer, sender) in &lane.senders {
-            sender.check(label, *producer, start, &held, &mut wrong);
+        violations.unless(expected == end, || format!("{label}: reading ended at {expected}, before the end at {end}"));
+        let stored: BTreeMap<u64, Id> = reads.iter().copied().collect();
+        for (producer, sender) in &partition.senders {
+            sender.check(label, *producer, start, &stored, &mut violations);
         }
-        lane.end = lane.end.max(end);
-        self.wrong = wrong;
+        partition.end = partition.end.max(end);
+        self.violations = violations;
     }
 
     /// Checks which topics the server has.
@@ -415,73 +415,73 @@ impl Ledger {
         for (topic, (_, presence)) in &self.topics {
             let is_there = names.contains(topic);
             match presence {
-                Presence::There if !is_there => self.wrong.add(format!("topic {topic} was created but does not exist")),
-                Presence::Gone if is_there => self.wrong.add(format!("topic {topic} was deleted but still exists")),
+                Presence::Present if !is_there => self.violations.add(format!("topic {topic} was created but does not exist")),
+                Presence::Absent if is_there => self.violations.add(format!("topic {topic} was deleted but still exists")),
                 _ => {}
             }
         }
         for name in names.iter().filter(|name| !self.topics.contains_key(*name)) {
-            self.wrong.add(format!("topic {name} was never created"));
+            self.violations.add(format!("topic {name} was never created"));
         }
     }
 
     /// Checks the committed offsets of a group, keyed by label.
-    pub(crate) fn check_positions(&mut self, group: &str, found: &BTreeMap<String, u64>) {
-        for ((_, label), position) in self.positions.iter().filter(|((name, _), _)| name == group) {
-            let what = match (position.acked, found.get(label)) {
+    pub(crate) fn check_committed_offsets(&mut self, group: &str, found: &BTreeMap<String, u64>) {
+        for ((_, label), commits) in self.offsets.iter().filter(|((name, _), _)| name == group) {
+            let what = match (commits.acked, found.get(label)) {
                 (Some(acked), None) => format!("committed offset {acked} was lost"),
                 (Some(acked), Some(now)) if *now < acked => {
-                    format!("committed offset regressed from {acked} to {now}{}", position.history(Some(*now)))
+                    format!("committed offset regressed from {acked} to {now}{}", commits.history(Some(*now)))
                 }
-                (_, Some(now)) if *now > position.attempted => format!("committed offset is {now}, but at most {} was committed", position.attempted),
+                (_, Some(now)) if *now > commits.attempted => format!("committed offset is {now}, but at most {} was committed", commits.attempted),
                 _ => continue,
             };
-            self.wrong.add(format!("group {group}, {label}: {what}"));
+            self.violations.add(format!("group {group}, {label}: {what}"));
         }
     }
 
     /// Returns the groups that attempted an offset commit.
     pub(crate) fn groups(&self) -> Vec<String> {
-        let mut groups: Vec<String> = self.positions.keys().map(|(group, _)| group.clone()).collect();
+        let mut groups: Vec<String> = self.offsets.keys().map(|(group, _)| group.clone()).collect();
         groups.dedup();
         groups
     }
 
     /// Returns the topics that are known to exist.
     pub(crate) fn topics(&self) -> Vec<String> {
-        self.topics.iter().filter(|(_, (_, presence))| *presence == Presence::There).map(|(name, _)| name.clone()).collect()
+        self.topics.iter().filter(|(_, (_, presence))| *presence == Presence::Present).map(|(name, _)| name.clone()).collect()
     }
 }
 
 impl Sender {
-    fn check(&self, label: &str, producer: u32, start: u64, held: &BTreeMap<u64, Id>, wrong: &mut Wrong) {
-        let mine = held.iter().filter(|(_, id)| id.producer == producer).map(|(offset, id)| (*offset, id.number));
-        if self.promise.once {
+    fn check(&self, label: &str, producer: u32, start: u64, stored: &BTreeMap<u64, Id>, violations: &mut Violations) {
+        let mine = stored.iter().filter(|(_, id)| id.producer == producer).map(|(offset, id)| (*offset, id.number));
+        if self.guarantee.idempotent {
             let mut last: Option<u32> = None;
             for (offset, number) in mine {
                 let id = Id { producer, number };
-                wrong.unless(last != Some(number), || format!("{label}@{offset}: {id} for the second time in a row"));
-                wrong.unless(last.is_none_or(|last| last <= number), || {
+                violations.unless(last != Some(number), || format!("{label}@{offset}: {id} for the second time in a row"));
+                violations.unless(last.is_none_or(|last| last <= number), || {
                     format!("{label}@{offset}: {id} after record {}, which was sent later", last.unwrap_or_default())
                 });
                 last = last.max(Some(number));
             }
         }
-        if !self.promise.durable {
+        if !self.guarantee.durable {
             return;
         }
-        for (number, fate) in self.fates.iter().enumerate() {
-            let Fate::Acked(Some(offset)) = fate else { continue };
+        for (number, outcome) in self.outcomes.iter().enumerate() {
+            let SendOutcome::Acked(Some(offset)) = outcome else { continue };
             let id = Id { producer, number: number as u32 };
-            let elsewhere = || match held.iter().find(|(_, held)| **held == id) {
+            let elsewhere = || match stored.iter().find(|(_, stored)| **stored == id) {
                 Some((offset, _)) => format!("is at {offset}"),
                 None => "is lost".to_owned(),
             };
-            match held.get(offset) {
+            match stored.get(offset) {
                 Some(there) => {
-                    wrong.unless(*there == id, || format!("{label}@{offset}: {there}, where {id} was acknowledged, which {}", elsewhere()))
+                    violations.unless(*there == id, || format!("{label}@{offset}: {there}, where {id} was acknowledged, which {}", elsewhere()))
                 }
-                None => wrong.unless(*offset < start, || format!("{label}@{offset}: {id} was acknowledged there and {}", elsewhere())),
+                None => violations.unless(*offset < start, || format!("{label}@{offset}: {id} was acknowledged there and {}", elsewhere())),
             }
         }
     }

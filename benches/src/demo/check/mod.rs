@@ -60,14 +60,14 @@ pub(super) struct Sent<'a> {
 
 /// The checker's progress in one partition.
 #[derive(Clone, Default)]
-struct Place {
+struct Cursor {
     next_offset: Option<u64>,
     last: Option<usize>,
 }
 
 impl Sent<'_> {
     /// Returns, per partition, the input indexes of the records that satisfy `is_in`.
-    fn wanted(&self, is_in: impl Fn(usize, Ack) -> bool) -> Vec<Vec<usize>> {
+    fn expected(&self, is_in: impl Fn(usize, Ack) -> bool) -> Vec<Vec<usize>> {
         let mut wanted = vec![Vec::new(); self.partitions as usize];
         for (n, ack) in self.acks.iter().enumerate().filter(|(n, ack)| is_in(*n, **ack)) {
             wanted[ack.partition as usize].push(n);
@@ -89,64 +89,64 @@ impl Sent<'_> {
 
     /// Checks the records of a replay from `from` (one offset per partition) to the end.
     pub(super) fn check<'r>(&self, from: &[u64], seen: impl IntoIterator<Item = Seen<'r>>) -> Differences {
-        let mut wrong = Differences::default();
-        let mut places = vec![Place::default(); self.partitions as usize];
+        let mut differences = Differences::default();
+        let mut cursors = vec![Cursor::default(); self.partitions as usize];
         let mut found: Vec<Option<u64>> = vec![None; self.flights.len()];
         let mut keys: HashMap<&str, (u32, usize)> = HashMap::new();
         for record in seen {
             let at = format_args!("{}@{}", record.partition, record.offset).to_string();
-            let Some(place) = places.get_mut(record.partition as usize) else {
-                wrong.add(|| format!("{at}: there is no such partition"));
+            let Some(cursor) = cursors.get_mut(record.partition as usize) else {
+                differences.add(|| format!("{at}: there is no such partition"));
                 continue;
             };
             let first = from[record.partition as usize];
-            let due = place.next_offset.unwrap_or(first);
-            wrong.unless(record.offset == due, || format!("{at}: offset {due} was due"));
-            place.next_offset = Some(record.offset + 1);
-            let Some(n) = self.name(&record) else {
-                wrong.add(|| format!("{at}: a record that was never sent"));
+            let due = cursor.next_offset.unwrap_or(first);
+            differences.unless(record.offset == due, || format!("{at}: offset {due} was due"));
+            cursor.next_offset = Some(record.offset + 1);
+            let Some(n) = self.input_index(&record) else {
+                differences.add(|| format!("{at}: a record that was never sent"));
                 continue;
             };
-            self.check_record(&record, n, &at, &mut wrong);
+            self.check_record(&record, n, &at, &mut differences);
             if let Some(before) = found[n].replace(record.offset) {
-                wrong.add(|| format!("{at}: record {n} for the second time, after offset {before}"));
+                differences.add(|| format!("{at}: record {n} for the second time, after offset {before}"));
                 continue;
             }
-            wrong.unless(place.last.is_none_or(|last| last < n), || {
-                format!("{at}: record {n} after record {}, which was sent later", place.last.unwrap_or_default())
+            differences.unless(cursor.last.is_none_or(|last| last < n), || {
+                format!("{at}: record {n} after record {}, which was sent later", cursor.last.unwrap_or_default())
             });
-            place.last = Some(n);
+            cursor.last = Some(n);
             let key = &*self.flights[n].key;
             if let Some((partition, last)) = keys.insert(key, (record.partition, n)) {
-                wrong.unless(partition == record.partition, || format!("{at}: key {key} was in partition {partition} before"));
-                wrong.unless(last < n, || format!("{at}: record {n} of key {key} after record {last}, which was sent later"));
+                differences.unless(partition == record.partition, || format!("{at}: key {key} was in partition {partition} before"));
+                differences.unless(last < n, || format!("{at}: record {n} of key {key} after record {last}, which was sent later"));
             }
         }
-        for n in self.wanted(|_, ack| ack.offset >= from[ack.partition as usize]).into_iter().flatten() {
-            wrong.unless(found[n].is_some(), || {
+        for n in self.expected(|_, ack| ack.offset >= from[ack.partition as usize]).into_iter().flatten() {
+            differences.unless(found[n].is_some(), || {
                 format!("record {n} is lost; it was acknowledged at {}@{}", self.acks[n].partition, self.acks[n].offset)
             });
         }
-        wrong
+        differences
     }
 
     /// Returns the record's input index, if its header holds a valid one.
-    fn name(&self, record: &Seen<'_>) -> Option<usize> {
+    fn input_index(&self, record: &Seen<'_>) -> Option<usize> {
         let number = u64::from_be_bytes(record.number?.try_into().ok()?);
         usize::try_from(number).ok().filter(|n| *n < self.flights.len())
     }
 
-    fn check_record(&self, record: &Seen<'_>, n: usize, at: &str, wrong: &mut Differences) {
+    fn check_record(&self, record: &Seen<'_>, n: usize, at: &str, differences: &mut Differences) {
         let (flight, ack) = (&self.flights[n], self.acks[n]);
-        wrong.unless(record.value == Some(flight.line.as_bytes()), || {
+        differences.unless(record.value == Some(flight.line.as_bytes()), || {
             let bytes = record.value.map(String::from_utf8_lossy).unwrap_or_default();
             format!("{at}: record {n} has other bytes than were sent: {bytes:?} instead of {:?}", flight.line)
         });
-        wrong.unless(record.key == Some(flight.key.as_bytes()), || format!("{at}: record {n} has another key than {}", flight.key));
-        wrong.unless(record.time_ms == flight.time_ms, || {
+        differences.unless(record.key == Some(flight.key.as_bytes()), || format!("{at}: record {n} has another key than {}", flight.key));
+        differences.unless(record.time_ms == flight.time_ms, || {
             format!("{at}: record {n} has time {} instead of {} ms", record.time_ms, flight.time_ms)
         });
-        wrong.unless((record.partition, record.offset) == (ack.partition, ack.offset), || {
+        differences.unless((record.partition, record.offset) == (ack.partition, ack.offset), || {
             format!("{at}: record {n} was acknowledged at {}@{}", ack.partition, ack.offset)
         });
     }

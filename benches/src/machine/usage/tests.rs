@@ -11,7 +11,7 @@ fn a_name_with_parentheses_and_spaces_does_not_shift_the_fields() {
 
 #[test]
 fn our_own_process_uses_cpu_and_memory() {
-    let before = Process::look(std::process::id()).expect("/proc is readable");
+    let before = Process::sample(std::process::id()).expect("/proc is readable");
     let cpus = crate::sys::cpus_allowed().expect("there are some");
     let busy = busy_s(&cpus).expect("/proc/stat is readable");
     // Spin until enough CPU time is used, so that the test does not depend on machine load.
@@ -19,7 +19,7 @@ fn our_own_process_uses_cpu_and_memory() {
         for n in 0..1_000_000 {
             std::hint::black_box(n);
         }
-        let now = Process::look(std::process::id()).expect("/proc is readable");
+        let now = Process::sample(std::process::id()).expect("/proc is readable");
         if now.cpu.since(before.cpu).total_s() >= 0.05 {
             break now;
         }
@@ -29,5 +29,5 @@ fn our_own_process_uses_cpu_and_memory() {
     assert_eq!(busy_s(&[]).expect("/proc/stat is readable"), 0.0);
     assert!(after.rss_bytes > 100_000 && after.rss_peak_bytes >= after.rss_bytes);
     assert!(!after.threads.is_empty());
-    assert!(Process::look(u32::MAX).is_err());
+    assert!(Process::sample(u32::MAX).is_err());
 }

@@ -1,6 +1,6 @@
 //! Election storms: kills and restarts a node with thousands of quiescent groups, and measures the time until all have a leader and until leadership is stable.
 
-use super::{WHOLE_TIMEOUT, summary::Storm};
+use super::{HEALTHY_TIMEOUT, summary::Storm};
 use crate::{args::GroupsArgs, cluster::Cluster, machine::usage::Process, system::native::conn::Conn};
 use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
@@ -12,22 +12,22 @@ use tokio::time::sleep;
 /// Name prefix of the idle topics.
 const TOPIC: &str = "groups";
 /// Partitions created per catalog change.
-const MADE_AT_ONCE: usize = 1_000;
+const PARTITIONS_PER_TOPIC: usize = 1_000;
 /// Interval between leadership polls.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the topics and measures `args.turns` kills and restarts.
 pub(super) async fn storms(args: &GroupsArgs, cluster: &mut Cluster, progress: &ProgressBar) -> Result<Vec<Storm>> {
     let admin = Client::connect(&cluster.addresses().join(",")).await?.admin();
-    let names: Vec<(String, usize)> = (0..args.groups.div_ceil(MADE_AT_ONCE))
-        .map(|n| (format!("{TOPIC}-{n}"), MADE_AT_ONCE.min(args.groups - n * MADE_AT_ONCE)))
+    let names: Vec<(String, usize)> = (0..args.groups.div_ceil(PARTITIONS_PER_TOPIC))
+        .map(|n| (format!("{TOPIC}-{n}"), PARTITIONS_PER_TOPIC.min(args.groups - n * PARTITIONS_PER_TOPIC)))
         .collect();
     for (name, partitions) in &names {
         progress.set_message(format!("creating topic {name}"));
         admin.create_topic(NewTopic::new(name).partitions(u32::try_from(*partitions)?)).await?;
     }
     let topics: Vec<String> = names.into_iter().map(|(name, _)| name).collect();
-    cluster.whole(WHOLE_TIMEOUT).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     let mut storms = Vec::new();
     for turn in 0..args.turns {
         progress.set_message(format!("kill {} of {}", turn + 1, args.turns));
@@ -49,54 +49,54 @@ async fn storm(args: &GroupsArgs, cluster: &mut Cluster, topics: &[String], vict
     let before = cpu_s(cluster);
     let began = Instant::now();
     cluster.launch(victim)?;
-    cluster.up().await?;
+    cluster.start_all().await?;
     let serves = began.elapsed();
     let back = watch(cluster, topics, None, args.calm).await.context("after restarting the node")?;
-    cluster.whole(WHOLE_TIMEOUT).await?;
+    cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     Ok(Storm {
         idle_cpus,
         led,
-        led_again_s: killed.led.as_secs_f64(),
-        killed_settled_s: killed.settled.as_secs_f64(),
+        led_again_s: killed.elected.as_secs_f64(),
+        killed_settled_s: killed.stable.as_secs_f64(),
         killed_cpu_s,
         serves_s: serves.as_secs_f64(),
-        back_led_s: (serves + back.led).as_secs_f64(),
-        back_settled_s: (serves + back.settled).as_secs_f64(),
+        back_led_s: (serves + back.elected).as_secs_f64(),
+        back_settled_s: (serves + back.stable).as_secs_f64(),
         back_cpu_s: cpu_s(cluster) - before,
     })
 }
 
 /// Leadership recovery times, measured from the call to `watch`.
-struct Seen {
+struct RecoveryTimes {
     /// Time until every group had a responding leader.
-    led: Duration,
+    elected: Duration,
     /// Time until the last leadership change.
-    settled: Duration,
+    stable: Duration,
 }
 
 /// Polls until leadership is stable and node `gone`, if given, leads no partition.
-async fn watch(cluster: &Cluster, topics: &[String], gone: Option<usize>, calm: Duration) -> Result<Seen> {
+async fn watch(cluster: &Cluster, topics: &[String], gone: Option<usize>, stable_for: Duration) -> Result<RecoveryTimes> {
     let began = Instant::now();
-    let (mut last, mut led, mut settled) = (Vec::new(), None, Duration::ZERO);
+    let (mut last, mut led, mut stable) = (Vec::new(), None, Duration::ZERO);
     loop {
         // Read the clock after the response, so that the time is never underestimated.
         let now = leaders(cluster, topics).await.unwrap_or_default();
         let at = began.elapsed();
         if now != last {
-            settled = if last.is_empty() { Duration::ZERO } else { at };
+            stable = if last.is_empty() { Duration::ZERO } else { at };
             last = now;
         }
         let elsewhere = !last.is_empty() && gone.is_none_or(|gone| !last.contains(&gone));
         if !elsewhere || (led.is_none() && leaderless(cluster).await? > 0) {
-            settled = began.elapsed();
+            stable = began.elapsed();
         } else if led.is_none() {
             led = Some(began.elapsed());
         }
-        if let Some(led) = led.filter(|_| began.elapsed() >= settled + calm) {
-            return Ok(Seen { led, settled: settled.max(led) });
+        if let Some(led) = led.filter(|_| began.elapsed() >= stable + stable_for) {
+            return Ok(RecoveryTimes { elected: led, stable: stable.max(led) });
         }
-        ensure!(began.elapsed() < WHOLE_TIMEOUT, "leadership is still changing after {WHOLE_TIMEOUT:?}");
-        sleep(LOOK).await;
+        ensure!(began.elapsed() < HEALTHY_TIMEOUT, "leadership is still changing after {HEALTHY_TIMEOUT:?}");
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -112,11 +112,11 @@ async fn leaders(cluster: &Cluster, topics: &[String]) -> Result<Vec<usize>> {
 async fn leaderless(cluster: &Cluster) -> Result<usize> {
     let serving = cluster.serving();
     let mut conn = Conn::open(serving.first().context("no node is running")?).await?;
-    let reply: DescribeClusterReply = conn.ask(Kind::DescribeCluster, &DescribeCluster {}).await?;
+    let reply: DescribeClusterReply = conn.request(Kind::DescribeCluster, &DescribeCluster {}).await?;
     Ok(reply.leaderless.iter().map(|topic| topic.partitions.len()).sum())
 }
 
 /// Returns the total CPU time of the running nodes.
 fn cpu_s(cluster: &Cluster) -> f64 {
-    cluster.pids().into_iter().filter_map(|pid| Process::look(pid).ok()).map(|process| process.cpu.total_s()).sum()
+    cluster.pids().into_iter().filter_map(|pid| Process::sample(pid).ok()).map(|process| process.cpu.total_s()).sum()
 }

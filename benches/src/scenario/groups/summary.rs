@@ -3,14 +3,14 @@
 use crate::{
     args::GroupsArgs,
     measure::median,
-    units::{show_count, show_ns, show_rate, three},
+    units::{show_count, show_ns, show_rate, show_number},
 };
 use anyhow::{Context, Result};
 use serde::Serialize;
 use std::io::Write;
 
 /// Target: the minimum throughput with many partitions, relative to few.
-const SHARE_MIN: f64 = 0.7;
+const THROUGHPUT_RATIO_MIN: f64 = 0.7;
 /// Target: the maximum time from a node's restart to stable leadership, in seconds.
 const STORM_MAX_S: f64 = 5.0;
 
@@ -71,9 +71,9 @@ impl Summary {
     fn json(&self) -> Result<String> {
         let mut value = serde_json::to_value(self).context("writing results as JSON")?;
         let shares: Vec<serde_json::Value> = self
-            .shares()
+            .throughput_ratios()
             .into_iter()
-            .map(|(nodes, share)| serde_json::json!({ "nodes": nodes, "share": share, "is_met": share >= SHARE_MIN }))
+            .map(|(nodes, share)| serde_json::json!({ "nodes": nodes, "share": share, "is_met": share >= THROUGHPUT_RATIO_MIN }))
             .collect();
         value["shares"] = shares.into();
         value["storm_is_met"] = self.storm_is_met().into();
@@ -81,7 +81,7 @@ impl Summary {
     }
 
     /// Returns, per cluster size, the ratio of median throughput with many partitions to that with few.
-    fn shares(&self) -> Vec<(usize, f64)> {
+    fn throughput_ratios(&self) -> Vec<(usize, f64)> {
         let mut sides: Vec<usize> = self.turns.iter().map(|turn| turn.nodes).collect();
         sides.dedup();
         let of = |nodes, partitions| {
@@ -113,12 +113,12 @@ impl Summary {
                 show_ns(turn.ack_p99_ns as f64)
             );
         }
-        for (nodes, share) in self.shares() {
-            let of = format!("{} partitions have {} of the throughput of {}", show_count(self.active as f64), three(share), self.few);
+        for (nodes, share) in self.throughput_ratios() {
+            let of = format!("{} partitions have {} of the throughput of {}", show_count(self.active as f64), show_number(share), self.few);
             out += &format!(
-                "{nodes} {}: {of}; wanted {SHARE_MIN} at least: {}\n",
+                "{nodes} {}: {of}; wanted {THROUGHPUT_RATIO_MIN} at least: {}\n",
                 if nodes == 1 { "node" } else { "nodes" },
-                met(share >= SHARE_MIN)
+                met(share >= THROUGHPUT_RATIO_MIN)
             );
         }
         if self.storms.is_empty() {

@@ -9,8 +9,8 @@ fn turns(acks: [u64; 4], busy: [f64; 4]) -> Vec<Turn> {
     let closed = [(1, 100.0, 40), (3, 25.0, 100), (1, 90.0, 30), (3, 40.0, 140), (1, 110.0, 50), (3, 35.0, 120)];
     let mut turns: Vec<Turn> = closed.map(|(nodes, throughput, ack)| turn(nodes, None, 1.0, throughput, ack)).into();
     for ((share, ack), busy) in RATE_SHARES.into_iter().zip(acks).zip(busy) {
-        for (alone, more) in [(10, 0), (11, 9), (9, 1)] {
-            turns.push(turn(1, Some(share), 0.1, 15.0, alone));
+        for (single_node, more) in [(10, 0), (11, 9), (9, 1)] {
+            turns.push(turn(1, Some(share), 0.1, 15.0, single_node));
             turns.push(turn(3, Some(share), busy, 15.0, ack + more - 1));
         }
     }
@@ -19,7 +19,7 @@ fn turns(acks: [u64; 4], busy: [f64; 4]) -> Vec<Turn> {
 
 #[test]
 fn cluster_is_compared_with_single_node() {
-    let summary = sum_up(3, 2.0, turns([15, 18, 21, 50], [0.2, 0.3, 0.5, 0.6]));
+    let summary = summarize(3, 2.0, turns([15, 18, 21, 50], [0.2, 0.3, 0.5, 0.6]));
     assert_eq!((summary.throughput_ratio, summary.closed_ack_p50_ratio), (0.35, 3.0));
     assert_eq!(summary.acks.iter().map(|ack| ack.p50_ratio).collect::<Vec<_>>(), [1.5, 1.8, 2.1, 5.0]);
     assert!(summary.acks.iter().all(|ack| ack.ratio_max == 2.2), "{:?}", summary.acks);
@@ -29,7 +29,7 @@ fn cluster_is_compared_with_single_node() {
 
 #[test]
 fn latency_target_is_missed_if_exceeded_or_never_applicable() {
-    let is_met = |busy| sum_up(3, 2.0, turns([15, 18, 25, 50], busy)).ack_is_met;
+    let is_met = |busy| summarize(3, 2.0, turns([15, 18, 25, 50], busy)).ack_is_met;
     assert!(!is_met([0.2, 0.3, 0.5, 0.6]), "at a quarter");
     assert!(is_met([0.2, 0.3, 0.6, 0.9]));
     assert!(!is_met([0.6, 0.7, 0.8, 0.9]), "nowhere");

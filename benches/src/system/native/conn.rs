@@ -44,10 +44,10 @@ impl Conn {
     /// If the connection fails or times out, or the server rejects the handshake.
     pub async fn open(address: &str) -> Result<Self> {
         let doing = || format!("connecting to {address}");
-        tokio::time::timeout(OPEN_TIMEOUT, Self::greet(address)).await.with_context(doing)?.with_context(doing)
+        tokio::time::timeout(OPEN_TIMEOUT, Self::handshake(address)).await.with_context(doing)?.with_context(doing)
     }
 
-    async fn greet(address: &str) -> Result<Self> {
+    async fn handshake(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (out, inbox) = (BytesMut::new(), BytesMut::with_capacity(READ_BYTES));
@@ -60,7 +60,7 @@ impl Conn {
             software: software.into(),
             from_node: 0,
         };
-        let welcome: Welcome = conn.ask(Kind::Hello, &hello).await?;
+        let welcome: Welcome = conn.request(Kind::Hello, &hello).await?;
         conn.software = welcome.software;
         Ok(conn)
     }
@@ -72,7 +72,7 @@ impl Conn {
     }
 
     /// Sets the number of bytes per read.
-    pub fn expect(&mut self, bytes: usize) {
+    pub fn set_read_bytes(&mut self, bytes: usize) {
         self.read_bytes = bytes.clamp(READ_BYTES, 1 << 20);
     }
 
@@ -154,7 +154,7 @@ impl Conn {
     ///
     /// # Errors
     /// If the connection fails or the server rejects the request.
-    pub async fn ask<A, B>(&mut self, kind: Kind, message: &A) -> Result<B>
+    pub async fn request<A, B>(&mut self, kind: Kind, message: &A) -> Result<B>
     where
         A: prost::Message,
         B: prost::Message + Default,
@@ -163,7 +163,7 @@ impl Conn {
         let head = encode(kind, Flags::REQUEST, self.correlation, message, 0);
         self.send(&head, &[])?;
         let reply = self.frame().await?;
-        answer(&reply)
+        decode_reply(&reply)
     }
 
     /// A new producer's id and epoch.
@@ -171,13 +171,13 @@ impl Conn {
     /// # Errors
     /// If the server refuses it.
     pub async fn producer_id(&mut self) -> Result<(u64, u32)> {
-        let reply: InitProducerReply = self.ask(Kind::InitProducer, &InitProducer {}).await?;
+        let reply: InitProducerReply = self.request(Kind::InitProducer, &InitProducer {}).await?;
         Ok((reply.producer_id, reply.epoch))
     }
 }
 
 /// Decodes a reply, or returns the failure that it carries as an error.
-pub(crate) fn answer<M: prost::Message + Default>(frame: &Frame) -> Result<M> {
+pub(crate) fn decode_reply<M: prost::Message + Default>(frame: &Frame) -> Result<M> {
     if frame.flags.is_failure() {
         let failure: Failure = frame.message()?;
         bail!("the server refused a {:?} request: {}", frame.kind, describe(&failure));

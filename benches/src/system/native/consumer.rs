@@ -3,13 +3,13 @@
 //! Bulk reads keep two fetches of different partitions in flight, so that the server reads one while the other is transferred. Tailing uses a single long-polling fetch of all partitions.
 
 use super::{
-    Place,
-    conn::{Conn, answer, describe},
+    PartitionLocation,
+    conn::{Conn, decode_reply, describe},
     producer::stamp_at,
 };
 use crate::{
     batches::STAMP_BYTES,
-    system::{Chunk, Consumer, ConsumerSpec, Reading},
+    system::{Chunk, Consumer, ConsumerSpec, ReadMode},
 };
 use anyhow::{Context, Result, bail, ensure};
 use millpond_batch::{check, split};
@@ -28,7 +28,7 @@ const EMPTY_MAX: u32 = 1_000;
 
 #[derive(Debug)]
 struct Part {
-    place: Place,
+    location: PartitionLocation,
     start: u64,
     next: u64,
     end: u64,
@@ -39,30 +39,30 @@ struct Part {
 pub struct NativeConsumer {
     conn: Conn,
     parts: Vec<Part>,
-    reading: Reading,
+    reading: ReadMode,
     fetch_bytes: u32,
     verify: bool,
     stamp_at: Option<usize>,
     /// Partitions that have unread data and no fetch in flight.
     idle: VecDeque<usize>,
     /// Fetches in flight, oldest first: the send time and the partition (`None` for all, when tailing).
-    under_way: VecDeque<(Instant, Option<usize>)>,
+    in_flight: VecDeque<(Instant, Option<usize>)>,
     empty: u32,
 }
 
 impl NativeConsumer {
-    pub(crate) fn new(conn: Conn, places: Vec<Place>, bounds: &[(u64, u64)], spec: &ConsumerSpec) -> Self {
+    pub(crate) fn new(conn: Conn, locations: Vec<PartitionLocation>, bounds: &[(u64, u64)], spec: &ConsumerSpec) -> Self {
         let mut conn = conn;
-        conn.expect(spec.fetch_bytes);
-        let follow = spec.reading == Reading::Follow;
-        let part = |(place, (start, end)): (Place, &(u64, u64))| Part {
-            place,
+        conn.set_read_bytes(spec.fetch_bytes);
+        let is_tailing = spec.reading == ReadMode::Tail;
+        let part = |(location, (start, end)): (PartitionLocation, &(u64, u64))| Part {
+            location,
             start: *start,
-            next: if follow { *end } else { *start },
+            next: if is_tailing { *end } else { *start },
             end: *end,
         };
-        let parts: Vec<Part> = places.into_iter().zip(bounds).map(part).collect();
-        let idle = if follow { VecDeque::new() } else { (0..parts.len()).filter(|n| parts[*n].next < parts[*n].end).collect() };
+        let parts: Vec<Part> = locations.into_iter().zip(bounds).map(part).collect();
+        let idle = if is_tailing { VecDeque::new() } else { (0..parts.len()).filter(|n| parts[*n].next < parts[*n].end).collect() };
         Self {
             conn,
             parts,
@@ -71,56 +71,56 @@ impl NativeConsumer {
             verify: spec.verify,
             stamp_at: spec.stamps_of.as_ref().and_then(|shape| stamp_at(shape).ok()),
             idle,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             empty: 0,
         }
     }
 
-    fn ask(&mut self, part: Option<usize>) -> Result<()> {
-        let asked: Vec<&Part> = part.map_or_else(|| self.parts.iter().collect(), |n| vec![&self.parts[n]]);
+    fn send_fetch(&mut self, part: Option<usize>) -> Result<()> {
+        let requested: Vec<&Part> = part.map_or_else(|| self.parts.iter().collect(), |n| vec![&self.parts[n]]);
         let partition = |part: &&Part| FetchPartition {
-            topic: part.place.topic.clone(),
-            partition: part.place.partition,
+            topic: part.location.topic.clone(),
+            partition: part.location.partition,
             offset: part.next,
             bytes_max: 0,
             ..FetchPartition::default()
         };
         let fetch = Fetch {
-            partitions: asked.iter().map(partition).collect(),
+            partitions: requested.iter().map(partition).collect(),
             bytes_min: 1,
             bytes_max: self.fetch_bytes,
             wait_ms_max: WAIT_MS,
             records_max: 0,
-            replay: matches!(self.reading, Reading::Once { background: true } | Reading::Again { background: true }),
+            replay: matches!(self.reading, ReadMode::Once { background: true } | ReadMode::Repeat { background: true }),
             any_replica: false,
             committed: false,
         };
         self.conn.send(&encode(Kind::Fetch, Flags::REQUEST, 0, &fetch, 0), &[])?;
-        self.under_way.push_back((Instant::now(), part));
+        self.in_flight.push_back((Instant::now(), part));
         Ok(())
     }
 
-    fn ask_more(&mut self) -> Result<()> {
-        if self.reading == Reading::Follow {
-            return if self.under_way.is_empty() && !self.parts.is_empty() { self.ask(None) } else { Ok(()) };
+    fn fill_pipeline(&mut self) -> Result<()> {
+        if self.reading == ReadMode::Tail {
+            return if self.in_flight.is_empty() && !self.parts.is_empty() { self.send_fetch(None) } else { Ok(()) };
         }
-        while self.under_way.len() < DEPTH {
+        while self.in_flight.len() < DEPTH {
             let Some(part) = self.idle.pop_front() else { break };
-            self.ask(Some(part))?;
+            self.send_fetch(Some(part))?;
         }
         Ok(())
     }
 
-    fn took(&mut self, frame: &Frame, chunk: &mut Chunk) -> Result<()> {
-        let (asked, part) = self.under_way.pop_front().context("received a response with no fetch in flight")?;
-        let reply: FetchReply = answer(frame)?;
+    fn handle_response(&mut self, frame: &Frame, chunk: &mut Chunk) -> Result<()> {
+        let (requested, part) = self.in_flight.pop_front().context("received a response with no fetch in flight")?;
+        let reply: FetchReply = decode_reply(frame)?;
         let parts = part.map_or(0..self.parts.len(), |n| n..n + 1);
         ensure!(reply.partitions.len() == parts.len(), "fetch response has {} partitions, expected {}", reply.partitions.len(), parts.len());
         let mut rest = &frame.payload[..];
         for (n, fetched) in parts.zip(&reply.partitions) {
             let part = &mut self.parts[n];
             if let Some(failure) = &fetched.failure {
-                bail!("reading partition {} of {}: {}", part.place.partition, part.place.topic, describe(failure));
+                bail!("reading partition {} of {}: {}", part.location.partition, part.location.topic, describe(failure));
             }
             let (bytes, behind) = rest.split_at_checked(fetched.len as usize).context("fetch payload is shorter than its declared length")?;
             rest = behind;
@@ -136,15 +136,15 @@ impl NativeConsumer {
             }
         }
         chunk.bytes += frame.payload.len() as u64;
-        chunk.asked = Some(asked);
+        chunk.requested_at = Some(requested);
         self.empty = if frame.payload.is_empty() { self.empty + 1 } else { 0 };
         ensure!(
-            self.reading == Reading::Follow || self.empty < EMPTY_MAX,
+            self.reading == ReadMode::Tail || self.empty < EMPTY_MAX,
             "the server keeps returning empty fetch responses before the end offset"
         );
         if let Some(n) = part {
             let part = &mut self.parts[n];
-            if part.next >= part.end && matches!(self.reading, Reading::Again { .. }) {
+            if part.next >= part.end && matches!(self.reading, ReadMode::Repeat { .. }) {
                 part.next = part.start;
             }
             if part.next < part.end {
@@ -159,12 +159,12 @@ impl Consumer for NativeConsumer {
     async fn next(&mut self, chunk: &mut Chunk) -> Result<()> {
         *chunk = Chunk { stamps: std::mem::take(&mut chunk.stamps), ..Chunk::default() };
         chunk.stamps.clear();
-        self.ask_more()?;
-        if self.under_way.is_empty() {
-            chunk.over = true;
+        self.fill_pipeline()?;
+        if self.in_flight.is_empty() {
+            chunk.finished = true;
             return Ok(());
         }
         let frame = self.conn.frame().await?;
-        self.took(&frame, chunk)
+        self.handle_response(&frame, chunk)
     }
 }

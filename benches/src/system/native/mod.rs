@@ -12,7 +12,7 @@ pub mod producer;
 #[cfg(test)]
 mod tests;
 
-use super::{ConsumerSpec, ProducerSpec, Seat, System, Topic};
+use super::{ConsumerSpec, ProducerSpec, ConnectionIndex, System, Topic};
 use anyhow::{Context, Result, bail, ensure};
 use conn::Conn;
 use millpond_wire::messages::{
@@ -35,7 +35,7 @@ pub struct Native {
 
 /// A partition and the address of the core that owns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct PartitionLocation {
     pub(crate) topic: String,
     pub(crate) partition: u32,
     pub(crate) owner: String,
@@ -64,10 +64,10 @@ impl Native {
     }
 
     /// Returns the locations of all partitions of `topics`, in order.
-    async fn places(&self, topics: &[Topic]) -> Result<Vec<Place>> {
+    async fn locations(&self, topics: &[Topic]) -> Result<Vec<PartitionLocation>> {
         let mut conn = self.any().await?;
-        let asked = Metadata { topics: topics.iter().map(|t| t.name.clone()).collect(), internal: false, rack: String::new() };
-        let reply: MetadataReply = conn.ask(Kind::Metadata, &asked).await?;
+        let request = Metadata { topics: topics.iter().map(|t| t.name.clone()).collect(), internal: false, rack: String::new() };
+        let reply: MetadataReply = conn.request(Kind::Metadata, &request).await?;
         let mut out = Vec::new();
         for topic in topics {
             let info = reply.topics.iter().find(|info| info.name == topic.name);
@@ -79,7 +79,7 @@ impl Native {
                 let endpoint = reply.endpoints.get(partition.endpoint as usize);
                 let endpoint = endpoint.with_context(|| format!("metadata refers to unknown endpoint {}", partition.endpoint))?;
                 let owner = format!("{}:{}", endpoint.host, endpoint.port);
-                out.push(Place { topic: topic.name.clone(), partition: partition.partition, owner });
+                out.push(PartitionLocation { topic: topic.name.clone(), partition: partition.partition, owner });
             }
         }
         ensure!(!out.is_empty(), "the topics have no partitions");
@@ -87,21 +87,21 @@ impl Native {
     }
 
     /// Returns the core address and the partitions assigned to one connection.
-    async fn seat(&self, topics: &[Topic], seat: Seat, shared: bool) -> Result<(String, Vec<Place>)> {
-        Ok(share_out(self.places(topics).await?, seat, shared))
+    async fn assignment(&self, topics: &[Topic], index: ConnectionIndex, shared: bool) -> Result<(String, Vec<PartitionLocation>)> {
+        Ok(assign_partitions(self.locations(topics).await?, index, shared))
     }
 
     /// Returns the start and end offset of each partition.
-    async fn bounds(&self, places: &[Place]) -> Result<Vec<(u64, u64)>> {
+    async fn bounds(&self, locations: &[PartitionLocation]) -> Result<Vec<(u64, u64)>> {
         let mut conn = self.any().await?;
         let mut sides = Vec::new();
         for time_ms in [START, END] {
-            let partitions = places
+            let partitions = locations
                 .iter()
                 .map(|p| ListOffset { topic: p.topic.clone(), partition: p.partition, time_ms, committed: false, leader_epoch: None })
                 .collect::<Vec<_>>();
-            let reply: ListOffsetsReply = conn.ask(Kind::ListOffsets, &ListOffsets { partitions }).await?;
-            ensure!(reply.results.len() == places.len(), "ListOffsets returned {} results for {} partitions", reply.results.len(), places.len());
+            let reply: ListOffsetsReply = conn.request(Kind::ListOffsets, &ListOffsets { partitions }).await?;
+            ensure!(reply.results.len() == locations.len(), "ListOffsets returned {} results for {} partitions", reply.results.len(), locations.len());
             if let Some(failure) = reply.results.iter().find_map(|r| r.failure.as_ref()) {
                 bail!("looking up offsets: {}", failure.message);
             }
@@ -114,25 +114,25 @@ impl Native {
 /// Assigns a core and partitions to a connection.
 ///
 /// Connections are spread round-robin over the cores. Those of one core each use all of its partitions if `shared`, and otherwise divide them.
-fn share_out(places: Vec<Place>, seat: Seat, shared: bool) -> (String, Vec<Place>) {
-    let mut by_owner: BTreeMap<String, Vec<Place>> = BTreeMap::new();
-    places.into_iter().for_each(|place| by_owner.entry(place.owner.clone()).or_default().push(place));
+fn assign_partitions(locations: Vec<PartitionLocation>, index: ConnectionIndex, shared: bool) -> (String, Vec<PartitionLocation>) {
+    let mut by_owner: BTreeMap<String, Vec<PartitionLocation>> = BTreeMap::new();
+    locations.into_iter().for_each(|location| by_owner.entry(location.owner.clone()).or_default().push(location));
     let owners = by_owner.len();
-    let (owner, mut places) =
-        by_owner.into_iter().nth(seat.number % owners).expect("the number is below their count, and there is at least one");
-    let (rank, of) = (seat.number / owners, (seat.of - seat.number % owners).div_ceil(owners));
+    let (owner, mut locations) =
+        by_owner.into_iter().nth(index.number % owners).expect("the number is below their count, and there is at least one");
+    let (rank, of) = (index.number / owners, (index.total - index.number % owners).div_ceil(owners));
     if shared {
         // Stagger the starting points, so that connections do not all write to the same partition at once.
-        let begin = rank * places.len() / of % places.len();
-        places.rotate_left(begin);
+        let begin = rank * locations.len() / of % locations.len();
+        locations.rotate_left(begin);
     } else {
         let mut n = 0;
-        places.retain(|_| {
+        locations.retain(|_| {
             n += 1;
             (n - 1) % of == rank
         });
     }
-    (owner, places)
+    (owner, locations)
 }
 
 impl System for Native {
@@ -151,25 +151,25 @@ impl System for Native {
             settings: self.settings.iter().map(setting).collect(),
             ..CreateTopic::default()
         };
-        let _: TopicReply = self.any().await?.ask(Kind::CreateTopic, &create).await?;
+        let _: TopicReply = self.any().await?.request(Kind::CreateTopic, &create).await?;
         Ok(())
     }
 
     async fn delete(&self, topic: &Topic) -> Result<()> {
         let delete = DeleteTopic { name: topic.name.clone(), if_exists: true, topic_id: None };
-        let _: Done = self.any().await?.ask(Kind::DeleteTopic, &delete).await?;
+        let _: Done = self.any().await?.request(Kind::DeleteTopic, &delete).await?;
         Ok(())
     }
 
     async fn producer(&self, spec: ProducerSpec) -> Result<Self::Producer> {
-        let (owner, places) = self.seat(&spec.topics, spec.seat, true).await?;
+        let (owner, locations) = self.assignment(&spec.topics, spec.index, true).await?;
         let id = if spec.idempotent { Some(self.any().await?.producer_id().await?) } else { None };
-        producer::NativeProducer::new(Conn::open(&owner).await?, &places, &spec, id)
+        producer::NativeProducer::new(Conn::open(&owner).await?, &locations, &spec, id)
     }
 
     async fn consumer(&self, spec: ConsumerSpec) -> Result<Self::Consumer> {
-        let (owner, places) = self.seat(&spec.topics, spec.seat, false).await?;
-        let bounds = self.bounds(&places).await?;
-        Ok(consumer::NativeConsumer::new(Conn::open(&owner).await?, places, &bounds, &spec))
+        let (owner, locations) = self.assignment(&spec.topics, spec.index, false).await?;
+        let bounds = self.bounds(&locations).await?;
+        Ok(consumer::NativeConsumer::new(Conn::open(&owner).await?, locations, &bounds, &spec))
     }
 }

@@ -1,8 +1,8 @@
 //! The producer connection of the native protocol. Batches are prebuilt and restamped for each send.
 
 use super::{
-    Place,
-    conn::{Conn, answer, describe},
+    PartitionLocation,
+    conn::{Conn, decode_reply, describe},
 };
 use crate::{
     args::Codec,
@@ -27,8 +27,8 @@ const CORRELATION_AT: usize = 8;
 
 /// Per-partition state. The frame head is cached until the batch length changes, which happens only with compression.
 #[derive(Debug)]
-struct Lane {
-    place: Place,
+struct PartitionState {
+    location: PartitionLocation,
     /// Head and message for batches of `head_for` bytes.
     head: BytesMut,
     head_for: usize,
@@ -39,7 +39,7 @@ struct Lane {
 #[derive(Debug)]
 pub struct NativeProducer {
     conn: Conn,
-    lanes: Vec<Lane>,
+    partitions: Vec<PartitionState>,
     pool: Vec<BytesMut>,
     next: usize,
     acks: WireAcks,
@@ -53,7 +53,7 @@ pub struct NativeProducer {
 
 /// Returns the byte offset of the send timestamp in a batch: the start of the first value.
 pub(crate) fn stamp_at(shape: &Shape) -> Result<usize> {
-    ensure!(shape.takes_stamps(), "end-to-end latency requires values of at least {STAMP_BYTES} bytes and no producer compression");
+    ensure!(shape.supports_stamps(), "end-to-end latency requires values of at least {STAMP_BYTES} bytes and no producer compression");
     // Build two batches whose first values differ in every byte. The first difference after the header is the start of that value.
     let build = |byte: u8| {
         let mut records = shape.batch(0);
@@ -81,16 +81,16 @@ fn build_records(shape: &Shape, records: &[crate::batches::Record]) -> Result<By
 }
 
 impl NativeProducer {
-    pub(crate) fn new(conn: Conn, places: &[Place], spec: &ProducerSpec, id: Option<(u64, u32)>) -> Result<Self> {
+    pub(crate) fn new(conn: Conn, locations: &[PartitionLocation], spec: &ProducerSpec, id: Option<(u64, u32)>) -> Result<Self> {
         let shape = &spec.shape;
-        let first = (spec.seat.number * shape.pool()) as u64;
-        let pool = (0..shape.pool() as u64).map(|n| build_records(shape, &shape.batch(first + n))).collect::<Result<Vec<_>>>()?;
+        let first = (spec.index.number * shape.pool_size()) as u64;
+        let pool = (0..shape.pool_size() as u64).map(|n| build_records(shape, &shape.batch(first + n))).collect::<Result<Vec<_>>>()?;
         let bytes = pool.iter().map(|batch| batch.len() as u64).sum::<u64>() / pool.len() as u64;
-        let lane = |place: &Place| Lane { place: place.clone(), head: BytesMut::new(), head_for: 0, sequence: 0 };
+        let partition = |location: &PartitionLocation| PartitionState { location: location.clone(), head: BytesMut::new(), head_for: 0, sequence: 0 };
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         Ok(Self {
             conn,
-            lanes: places.iter().map(lane).collect(),
+            partitions: locations.iter().map(partition).collect(),
             next: 0,
             acks: match spec.acks {
                 Acks::Synced => WireAcks::All,
@@ -107,50 +107,50 @@ impl NativeProducer {
 
     fn acked(frame: &millpond_wire::frame::Frame) -> Result<Ack> {
         let slot = frame.correlation as usize;
-        let reply: ProduceReply = answer(frame)?;
+        let reply: ProduceReply = decode_reply(frame)?;
         let [result] = &reply.results[..] else { bail!("{} results for one batch", reply.results.len()) };
         match &result.failure {
-            None => Ok(Ack { slot, taken: true }),
-            Some(failure) if failure.code == Code::Overloaded as i32 => Ok(Ack { slot, taken: false }),
+            None => Ok(Ack { slot, accepted: true }),
+            Some(failure) if failure.code == Code::Overloaded as i32 => Ok(Ack { slot, accepted: false }),
             Some(failure) => bail!("the server refused a batch: {}", describe(failure)),
         }
     }
 }
 
 impl Producer for NativeProducer {
-    fn lanes(&self) -> usize {
-        self.lanes.len()
+    fn partition_count(&self) -> usize {
+        self.partitions.len()
     }
 
-    fn put(&mut self, slot: usize, lane: usize, intended: Instant) -> Result<()> {
+    fn put(&mut self, slot: usize, partition: usize, intended: Instant) -> Result<()> {
         self.next = if self.next + 1 < self.pool.len() { self.next + 1 } else { 0 };
-        let (batch, lane) = (&mut self.pool[self.next], &mut self.lanes[lane]);
+        let (batch, partition) = (&mut self.pool[self.next], &mut self.partitions[partition]);
         let ms = self.clock.1 + intended.saturating_duration_since(self.clock.0).as_millis() as i64;
         batch[BASE_TIMESTAMP_AT..MAX_TIMESTAMP_AT].copy_from_slice(&ms.to_be_bytes());
         batch[MAX_TIMESTAMP_AT..PRODUCER_AT].copy_from_slice(&ms.to_be_bytes());
         if let Some((id, epoch)) = self.id {
             batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.to_be_bytes());
             batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&(epoch as u16).to_be_bytes());
-            batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&lane.sequence.to_be_bytes());
+            batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&partition.sequence.to_be_bytes());
             // Sequence numbers wrap after 2^31 - 1, as in Kafka.
-            lane.sequence = (lane.sequence + self.records) & 0x7FFF_FFFF;
+            partition.sequence = (partition.sequence + self.records) & 0x7FFF_FFFF;
         }
         if let Some((since, at)) = self.stamp {
             let ns = intended.saturating_duration_since(since).as_nanos() as u64;
             batch[at..at + STAMP_BYTES].copy_from_slice(&ns.to_be_bytes());
         }
         seal(batch);
-        if lane.head_for != batch.len() {
-            let place = ProduceBatch { topic: lane.place.topic.clone(), partition: lane.place.partition, len: u32::try_from(batch.len())? };
-            let message = Produce { batches: vec![place], acks: self.acks as i32 };
-            lane.head = BytesMut::from(&encode(Kind::Produce, Flags::REQUEST, 0, &message, batch.len())[..]);
-            lane.head_for = batch.len();
+        if partition.head_for != batch.len() {
+            let location = ProduceBatch { topic: partition.location.topic.clone(), partition: partition.location.partition, len: u32::try_from(batch.len())? };
+            let message = Produce { batches: vec![location], acks: self.acks as i32 };
+            partition.head = BytesMut::from(&encode(Kind::Produce, Flags::REQUEST, 0, &message, batch.len())[..]);
+            partition.head_for = batch.len();
         }
-        lane.head[CORRELATION_AT..CORRELATION_AT + 8].copy_from_slice(&(slot as u64).to_le_bytes());
-        self.conn.send(&lane.head, batch)
+        partition.head[CORRELATION_AT..CORRELATION_AT + 8].copy_from_slice(&(slot as u64).to_le_bytes());
+        self.conn.send(&partition.head, batch)
     }
 
-    async fn turn(&mut self, acks: &mut Vec<Ack>) -> Result<()> {
+    async fn receive_acks(&mut self, acks: &mut Vec<Ack>) -> Result<()> {
         let before = acks.len();
         loop {
             while let Some(frame) = self.conn.take()? {

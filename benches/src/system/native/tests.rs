@@ -2,39 +2,39 @@ use super::*;
 use crate::{
     batches::Shape,
     mock::Mock,
-    system::{Acks, Chunk, Consumer, Producer, Reading},
+    system::{Acks, Chunk, Consumer, Producer, ReadMode},
 };
 use millpond_batch::{DecompressLimits, records};
 use std::{rc::Rc, time::Instant};
 
-fn place(partition: u32, owner: &str) -> Place {
-    Place { topic: "t".into(), partition, owner: owner.into() }
+fn location(partition: u32, owner: &str) -> PartitionLocation {
+    PartitionLocation { topic: "t".into(), partition, owner: owner.into() }
 }
 
 #[test]
 fn connections_are_spread_over_cores_and_their_partitions() {
-    let places: Vec<Place> = (0..6).map(|n| place(n, if n % 3 == 0 { "b" } else { "a" })).collect();
-    let seat = |number, shared| {
-        let (owner, places) = share_out(places.clone(), Seat { number, of: 4 }, shared);
-        (owner, places.iter().map(|p| p.partition).collect::<Vec<_>>())
+    let locations: Vec<PartitionLocation> = (0..6).map(|n| location(n, if n % 3 == 0 { "b" } else { "a" })).collect();
+    let assign = |number, shared| {
+        let (owner, locations) = assign_partitions(locations.clone(), ConnectionIndex { number, total: 4 }, shared);
+        (owner, locations.iter().map(|p| p.partition).collect::<Vec<_>>())
     };
-    assert_eq!(seat(0, false), ("a".into(), vec![1, 4]));
-    assert_eq!(seat(2, false), ("a".into(), vec![2, 5]));
-    assert_eq!(seat(1, false), ("b".into(), vec![0]));
-    assert_eq!(seat(3, false), ("b".into(), vec![3]));
-    assert_eq!(seat(0, true), ("a".into(), vec![1, 2, 4, 5]));
-    assert_eq!(seat(2, true), ("a".into(), vec![4, 5, 1, 2]));
+    assert_eq!(assign(0, false), ("a".into(), vec![1, 4]));
+    assert_eq!(assign(2, false), ("a".into(), vec![2, 5]));
+    assert_eq!(assign(1, false), ("b".into(), vec![0]));
+    assert_eq!(assign(3, false), ("b".into(), vec![3]));
+    assert_eq!(assign(0, true), ("a".into(), vec![1, 2, 4, 5]));
+    assert_eq!(assign(2, true), ("a".into(), vec![4, 5, 1, 2]));
 }
 
 #[test]
 fn more_connections_than_partitions_leave_some_with_nothing_to_read() {
-    let (_, places) = share_out(vec![place(0, "a")], Seat { number: 1, of: 2 }, false);
-    assert!(places.is_empty());
+    let (_, locations) = assign_partitions(vec![location(0, "a")], ConnectionIndex { number: 1, total: 2 }, false);
+    assert!(locations.is_empty());
 }
 
 fn spec(topic: &Topic, shape: Shape) -> ProducerSpec {
     ProducerSpec {
-        seat: Seat { number: 0, of: 1 },
+        index: ConnectionIndex { number: 0, total: 1 },
         topics: vec![topic.clone()],
         shape: Rc::new(shape),
         acks: Acks::Synced,
@@ -54,27 +54,27 @@ fn produced_batches_are_read_back_with_timestamps() {
         system.create(&topic).await?;
         let since = Instant::now();
         let mut producer = system.producer(ProducerSpec { stamp_since: Some(since), ..spec(&topic, shape.clone()) }).await?;
-        assert_eq!(producer.lanes(), 2);
+        assert_eq!(producer.partition_count(), 2);
         let sent: Vec<Instant> = (0..20).map(|n| since + std::time::Duration::from_micros(n)).collect();
         let mut acks = Vec::new();
         for (slot, at) in sent.iter().enumerate() {
             producer.put(slot, slot % 2, *at)?;
         }
         while acks.len() < sent.len() {
-            producer.turn(&mut acks).await?;
+            producer.receive_acks(&mut acks).await?;
         }
-        assert!(acks.iter().enumerate().all(|(n, ack)| ack.slot == n && ack.taken));
+        assert!(acks.iter().enumerate().all(|(n, ack)| ack.slot == n && ack.accepted));
         let consumer = ConsumerSpec {
-            seat: Seat { number: 0, of: 1 },
+            index: ConnectionIndex { number: 0, total: 1 },
             topics: vec![topic.clone()],
-            reading: Reading::Once { background: false },
+            reading: ReadMode::Once { background: false },
             fetch_bytes: 40_000,
             verify: true,
             stamps_of: Some(Rc::new(shape.clone())),
         };
         let mut consumer = system.consumer(consumer).await?;
         let (mut chunk, mut stamps, mut read) = (Chunk::default(), Vec::new(), 0);
-        while !chunk.over {
+        while !chunk.finished {
             consumer.next(&mut chunk).await?;
             stamps.append(&mut chunk.stamps);
             read += chunk.records;
@@ -100,8 +100,8 @@ fn errors_include_their_cause() {
     let missing = Topic { name: "missing".into(), partitions: 1 };
     let error = runtime.block_on(system.producer(spec(&missing, Shape::single(10)))).expect_err("no such topic");
     assert!(format!("{error:#}").contains("no such topic"), "{error:#}");
-    let nobody = Native::new(&["127.0.0.1:1".into()]);
-    let error = runtime.block_on(nobody.describe()).expect_err("no server is listening");
+    let offline = Native::new(&["127.0.0.1:1".into()]);
+    let error = runtime.block_on(offline.describe()).expect_err("no server is listening");
     assert!(format!("{error:#}").contains("connecting to 127.0.0.1:1"), "{error:#}");
 }
 

@@ -66,13 +66,13 @@ fn huge_declared_length_is_not_allocated() {
 
 #[test]
 fn invalid_headers_are_rejected() {
-    let sound = encode(Kind::Ping, Flags::REQUEST, 7, &Ping {}, 0);
+    let valid = encode(Kind::Ping, Flags::REQUEST, 7, &Ping {}, 0);
     let with = |at: usize, byte: u8| {
-        let mut bytes = BytesMut::from(&sound[..]);
+        let mut bytes = BytesMut::from(&valid[..]);
         bytes[at] = byte;
         DECODER.decode(&mut bytes)
     };
-    assert!(matches!(DECODER.decode(&mut BytesMut::from(&sound[..])), Ok(Some(_))));
+    assert!(matches!(DECODER.decode(&mut BytesMut::from(&valid[..])), Ok(Some(_))));
     assert_eq!(with(4, 0), Err(FrameError::Kind(0)));
     assert_eq!(with(5, 9), Err(FrameError::Kind((9 << 8) + 19)));
     assert_eq!(with(6, 4), Err(FrameError::Flags(4)));

@@ -2,7 +2,7 @@
 
 use super::{Counted, GloRt, Shared, pulse::Pulse};
 use crate::{
-    Backend, Nanos, Rt, Share,
+    Backend, Nanos, Rt, SchedulingClass,
     cores::{CorePlan, StartError},
     limits::BLOCK_BYTES,
     pool::Pool,
@@ -60,9 +60,9 @@ impl Backend for GloRt {
             tracing::warn!(core = plan.core.0, %why, "failed to install the wake-up signal; the core may hang during startup");
         }
         executor.run(async move {
-            let rt = door(plan, pool);
+            let rt = new_runtime(plan, pool);
             let counts = rt.clone();
-            rt.spawn("pulse", Share::Serve, pulse.heart(move || counts.counted().tasks));
+            rt.spawn("pulse", SchedulingClass::Serve, pulse.heart(move || counts.counted().tasks));
             let outcome = main(rt).await;
             drop(pulse);
             outcome
@@ -74,7 +74,7 @@ impl Backend for GloRt {
     }
 }
 
-fn door(plan: &CorePlan, pool: Pool) -> GloRt {
+fn new_runtime(plan: &CorePlan, pool: Pool) -> GloRt {
     let executor = glommio::executor();
     let serve = executor.create_task_queue(Shares::Static(1000), Latency::NotImportant, "serve");
     let background = executor.create_task_queue(Shares::Static(100), Latency::NotImportant, "background");

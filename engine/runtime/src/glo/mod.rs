@@ -17,7 +17,7 @@ pub use file::{GloBuf, GloFile};
 pub use net::{GloConn, GloListener, GloRead, GloWrite};
 
 use crate::{
-    CoreId, IoError, Nanos, Open, Result, Rt, Share, Space, paths,
+    CoreId, IoError, Nanos, Open, Result, Rt, SchedulingClass, Space, paths,
     pool::{Pool, panic_message},
 };
 use futures_util::FutureExt;
@@ -107,7 +107,7 @@ impl Rt for GloRt {
     }
 
     // This backend does not measure CPU contention.
-    fn is_crowded(&self) -> bool {
+    fn is_cpu_contended(&self) -> bool {
         false
     }
 
@@ -123,10 +123,10 @@ impl Rt for GloRt {
         glommio::yield_if_needed()
     }
 
-    fn spawn(&self, name: &'static str, share: Share, task: impl Future<Output = ()> + 'static) {
-        let queue = match share {
-            Share::First | Share::Serve => self.shared.serve,
-            Share::Background => self.shared.background,
+    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+        let queue = match class {
+            SchedulingClass::First | SchedulingClass::Serve => self.shared.serve,
+            SchedulingClass::Background => self.shared.background,
         };
         let rt = self.clone();
         let guarded = async move {

@@ -43,7 +43,7 @@ fn computing_is_batch_work_and_calls_have_threads_of_their_own() {
     drop(pool);
     let mut numbers: Vec<usize> = starts.iter().collect();
     numbers.sort_unstable();
-    assert_eq!(numbers, (0..1 + CALLERS).collect::<Vec<_>>());
+    assert_eq!(numbers, (0..1 + BLOCKING_THREADS).collect::<Vec<_>>());
 }
 
 /// A flood of clients that disconnect must not keep the threads busy with their passwords.

@@ -12,17 +12,17 @@ const QUICK: [&str; 5] = ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocks
 /// Duration over which the two clocks are compared.
 const WATCH: Duration = Duration::from_millis(50);
 /// Maximum drift between the clocks during the comparison.
-const PART_MAX: Duration = Duration::from_millis(5);
+const DRIFT_MAX: Duration = Duration::from_millis(5);
 /// Number of clock reads to time.
 const READINGS: u32 = 20_000;
 /// Warning threshold for the duration of one clock read.
 const READING_MAX: Duration = Duration::from_nanos(1_000);
 /// Earliest plausible wall clock time (2024-01-01), in Unix seconds.
-const WRITTEN_S: u64 = 1_704_067_200;
+const WALL_CLOCK_S_MIN: u64 = 1_704_067_200;
 
 pub(super) fn checks(root: &Root) -> Vec<Check> {
     let source = root.read("/sys/devices/system/clocksource/clocksource0/current_clocksource");
-    vec![reading(source.as_deref(), time_reading()), going(&watch()), kept(&sys::clock_state())]
+    vec![reading(source.as_deref(), time_reading()), drift(&watch()), synchronisation(&sys::clock_state())]
 }
 
 /// How long a reading takes, on average.
@@ -52,7 +52,7 @@ pub(super) fn reading(source: Option<&str>, each: Duration) -> Check {
 }
 
 /// Result of comparing the monotonic clock and the wall clock.
-pub(super) struct Watched {
+pub(super) struct ClockSample {
     /// Elapsed monotonic time.
     pub(super) mono: Duration,
     /// Elapsed wall clock time; `None` if the clock went backwards.
@@ -61,30 +61,30 @@ pub(super) struct Watched {
     pub(super) now: Option<Duration>,
 }
 
-fn watch() -> Watched {
+fn watch() -> ClockSample {
     let (mono, wall) = (Instant::now(), SystemTime::now());
     thread::sleep(WATCH);
     let now = SystemTime::now();
-    Watched { mono: mono.elapsed(), wall: now.duration_since(wall).ok(), now: now.duration_since(UNIX_EPOCH).ok() }
+    ClockSample { mono: mono.elapsed(), wall: now.duration_since(wall).ok(), now: now.duration_since(UNIX_EPOCH).ok() }
 }
 
-pub(super) fn going(watched: &Watched) -> Check {
+pub(super) fn drift(watched: &ClockSample) -> Check {
     const NAME: &str = "clock";
     const KEEP: &str = "run chrony or systemd-timesyncd, configured to slew rather than step";
     let ms = |d: Duration| d.as_secs_f64() * 1000.0;
-    if watched.now.is_none_or(|now| now.as_secs() < WRITTEN_S) {
+    if watched.now.is_none_or(|now| now.as_secs() < WALL_CLOCK_S_MIN) {
         return Check::warn(NAME, "the wall clock is years behind", "set the clock: retention and timestamps depend on it");
     }
     match watched.wall {
         None => Check::warn(NAME, "the wall clock went backwards during the check", KEEP),
-        Some(wall) if wall.abs_diff(watched.mono) > PART_MAX => {
+        Some(wall) if wall.abs_diff(watched.mono) > DRIFT_MAX => {
             Check::warn(NAME, format!("the wall clock went {:.1} ms in {:.1} ms", ms(wall), ms(watched.mono)), KEEP)
         }
         Some(_) => Check::ok(NAME, "no drift against the monotonic clock"),
     }
 }
 
-pub(super) fn kept(state: &io::Result<ClockState>) -> Check {
+pub(super) fn synchronisation(state: &io::Result<ClockState>) -> Check {
     const NAME: &str = "time synchronisation";
     match state {
         Ok(ClockState { synchronised: true, error_us_max }) => {

@@ -36,7 +36,7 @@ pub(super) fn checks(root: &Root, dir: &Path) -> Vec<Check> {
     let mount = mount_of(root, &there);
     let mut checks = vec![file_system(mount.as_ref(), dir)];
     checks.extend(mount.and_then(|mount| device(root, &mount.device)).map(|device| blocks(&device)));
-    checks.push(room(sys::space(&there)));
+    checks.push(free_space(sys::space(&there)));
     checks.extend(syncs(measure(&there), &there));
     checks
 }
@@ -184,7 +184,7 @@ pub(super) fn blocks(device: &Device) -> Check {
     }
 }
 
-pub(super) fn room(space: io::Result<Space>) -> Check {
+pub(super) fn free_space(space: io::Result<Space>) -> Check {
     const NAME: &str = "free space";
     match space {
         Err(error) => Check::warn(NAME, format!("cannot be read: {error}"), "check with `df`"),
@@ -216,14 +216,14 @@ impl Drop for Remove {
 }
 
 /// The failed step of the measurement and its error.
-pub(super) struct Refused {
+pub(super) struct StepError {
     pub(super) doing: &'static str,
     pub(super) error: io::Error,
 }
 
 /// Writes and syncs single blocks of a preallocated O_DIRECT file, as the journal does, and returns the latencies.
-fn measure(dir: &Path) -> Result<Vec<Duration>, Refused> {
-    let step = |doing| move |error| Refused { doing, error };
+fn measure(dir: &Path) -> Result<Vec<Duration>, StepError> {
+    let step = |doing| move |error| StepError { doing, error };
     let path = Remove(dir.join(format!(".millpond-doctor-{}", std::process::id())));
     let mut zeros = File::create(&path.0).map_err(step("create a file"))?;
     io::Write::write_all(&mut zeros, &vec![0; SYNCS * BLOCK_BYTES]).map_err(step("write"))?;
@@ -247,11 +247,11 @@ fn measure(dir: &Path) -> Result<Vec<Duration>, Refused> {
 }
 
 /// The checks of direct I/O and of syncs, from what [`measure`] found.
-pub(super) fn syncs(measured: Result<Vec<Duration>, Refused>, dir: &Path) -> Vec<Check> {
+pub(super) fn syncs(measured: Result<Vec<Duration>, StepError>, dir: &Path) -> Vec<Check> {
     const DIRECT: &str = "direct I/O";
     match measured {
         Ok(took) => vec![Check::ok(DIRECT, format!("works, in units of {BLOCK_BYTES} B")), latency(took)],
-        Err(Refused { doing, error }) => {
+        Err(StepError { doing, error }) => {
             let found = format!("cannot {doing} in {}: {error}", dir.display());
             let advice = match error.raw_os_error() {
                 Some(libc::EACCES | libc::EPERM) => {

@@ -2,7 +2,7 @@
 
 use super::{Check, bytes_text};
 use crate::{
-    placement::{Placement, Wanted},
+    placement::{Placement, CoreSelection},
     sys::{self, Limit},
     topology::Topology,
 };
@@ -15,7 +15,7 @@ const FILES_MIN: u64 = 1024;
 const FILES_GOOD: u64 = 65_536;
 
 pub(super) fn checks(topology: &Topology) -> Vec<Check> {
-    let cores = Placement::plan(topology, Wanted::All, false).map_or(1, |plan| plan.spots.len());
+    let cores = Placement::plan(topology, CoreSelection::All, false).map_or(1, |plan| plan.spots.len());
     vec![memlock(sys::memlock(), cores), files(sys::open_files())]
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Check, Root};
 use crate::{
-    placement::{Placement, Wanted},
+    placement::{Placement, CoreSelection},
     topology::{Topology, list_text},
 };
 use std::{collections::BTreeMap, fs};
@@ -14,7 +14,7 @@ pub(super) fn checks(root: &Root, topology: &Topology) -> Vec<Check> {
 pub(super) fn cpus(topology: &Topology) -> Check {
     const NAME: &str = "CPUs";
     let ids: Vec<usize> = topology.cpus().iter().map(|cpu| cpu.id).collect();
-    let chosen = Placement::plan(topology, Wanted::All, true).map(|plan| plan.cpus()).unwrap_or_default();
+    let chosen = Placement::plan(topology, CoreSelection::All, true).map(|plan| plan.cpus()).unwrap_or_default();
     let mut chosen: Vec<usize> = chosen.into_iter().flatten().collect();
     chosen.sort_unstable();
     let found = format!(

@@ -83,12 +83,12 @@ pub fn doctor(dir: &Path) -> Vec<Check> {
     let root = Root("/".into());
     let topology = Topology::read();
     let mut checks = Vec::new();
-    let mut look = |name, part: &dyn Fn() -> Vec<Check>| checks.extend(guarded(name, part));
-    look("kernel", &|| kernel::checks(&root));
-    look("limits", &|| limits::checks(&topology));
-    look("clock", &|| clock::checks(&root));
-    look("disk", &|| disk::checks(&root, dir));
-    look("machine", &|| machine::checks(&root, &topology));
+    let mut run = |name, part: &dyn Fn() -> Vec<Check>| checks.extend(guarded(name, part));
+    run("kernel", &|| kernel::checks(&root));
+    run("limits", &|| limits::checks(&topology));
+    run("clock", &|| clock::checks(&root));
+    run("disk", &|| disk::checks(&root, dir));
+    run("machine", &|| machine::checks(&root, &topology));
     checks
 }
 

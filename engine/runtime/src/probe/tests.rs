@@ -119,7 +119,7 @@ fn clocks_are_judged() {
     assert_eq!(clock::reading(Some("hpet"), ns(1_500)).status, Status::Warn);
     assert_eq!(clock::reading(None, ns(30)).status, Status::Ok);
     let ms = Duration::from_millis;
-    let watched = |wall, now| clock::going(&clock::Watched { mono: ms(50), wall, now: Some(Duration::from_secs(now)) });
+    let watched = |wall, now| clock::drift(&clock::ClockSample { mono: ms(50), wall, now: Some(Duration::from_secs(now)) });
     let today = 1_760_000_000;
     assert_eq!(watched(Some(ms(50)), today).status, Status::Ok);
     assert_eq!(watched(Some(ms(54)), today).status, Status::Ok);
@@ -127,10 +127,10 @@ fn clocks_are_judged() {
     assert_eq!(watched(Some(ms(40)), today).status, Status::Warn);
     assert_eq!(watched(None, today).status, Status::Warn);
     assert!(watched(Some(ms(50)), 12).found.contains("years behind"));
-    let kept = |synchronised| clock::kept(&Ok(ClockState { synchronised, error_us_max: 1_500 }));
+    let kept = |synchronised| clock::synchronisation(&Ok(ClockState { synchronised, error_us_max: 1_500 }));
     assert_eq!(kept(true), Check::ok("time synchronisation", "synchronised, at most 1.5 ms off"));
     assert_eq!(kept(false).status, Status::Warn);
-    assert_eq!(clock::kept(&Err(io::Error::from_raw_os_error(libc::EPERM))).status, Status::Ok);
+    assert_eq!(clock::synchronisation(&Err(io::Error::from_raw_os_error(libc::EPERM))).status, Status::Ok);
 }
 
 #[test]

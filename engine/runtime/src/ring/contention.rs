@@ -7,17 +7,17 @@ use std::{fs::File, os::unix::fs::FileExt};
 /// Sampling interval, in ns.
 const WINDOW: u64 = 10_000_000;
 /// The moving sums decay by 1/n with each sample.
-const FORGETS: u64 = 8;
+const DECAY_DIVISOR: u64 = 8;
 /// The CPU is contended if wait time exceeds 1/n of work time. A dedicated CPU stays below this even though kernel threads complete disk I/O on it.
-const PART: u64 = 4;
+const THRESHOLD_DIVISOR: u64 = 4;
 
 /// CPU contention detector for the thread that created it.
 #[derive(Debug)]
 pub(super) struct Contention {
     schedstat: Option<File>,
     /// Total time spent busy-polling, in ns.
-    looked: u64,
-    share: Share,
+    polled_ns: u64,
+    estimator: Estimator,
 }
 
 /// Cumulative scheduler times of a thread, in ns.
@@ -31,7 +31,7 @@ struct Times {
 
 /// The contention estimate, without I/O.
 #[derive(Debug, Default)]
-struct Share {
+struct Estimator {
     /// Time of the last sample, whose values are in `done`.
     at: u64,
     done: Times,
@@ -41,22 +41,22 @@ struct Share {
 
 impl Contention {
     pub(super) fn new() -> Self {
-        Self { schedstat: File::open("/proc/thread-self/schedstat").ok(), looked: 0, share: Share::default() }
+        Self { schedstat: File::open("/proc/thread-self/schedstat").ok(), polled_ns: 0, estimator: Estimator::default() }
     }
 
     /// Whether this CPU has recently been contended.
-    pub(super) fn wants(&mut self, now: u64) -> bool {
-        if now.saturating_sub(self.share.at) >= WINDOW {
+    pub(super) fn is_contended(&mut self, now: u64) -> bool {
+        if now.saturating_sub(self.estimator.at) >= WINDOW {
             // Treat an unreadable or invalid sample as no activity.
-            let done = self.schedstat.as_ref().and_then(read).unwrap_or(self.share.done);
-            self.share.look(now, Times { worked: done.worked.saturating_sub(self.looked), ..done });
+            let done = self.schedstat.as_ref().and_then(read).unwrap_or(self.estimator.done);
+            self.estimator.sample(now, Times { worked: done.worked.saturating_sub(self.polled_ns), ..done });
         }
-        self.share.is_wanted()
+        self.estimator.is_contended()
     }
 
     /// Records `ns` spent busy-polling.
-    pub(super) const fn looked(&mut self, ns: u64) {
-        self.looked += ns;
+    pub(super) const fn record_poll(&mut self, ns: u64) {
+        self.polled_ns += ns;
     }
 }
 
@@ -68,16 +68,16 @@ fn read(schedstat: &File) -> Option<Times> {
     Some(Times { worked: numbers.next()?.ok()?, waited: numbers.next()?.ok()? })
 }
 
-impl Share {
-    fn look(&mut self, now: u64, done: Times) {
-        let add = |lately: u64, before: u64, now: u64| lately - lately / FORGETS + now.saturating_sub(before);
+impl Estimator {
+    fn sample(&mut self, now: u64, done: Times) {
+        let add = |lately: u64, before: u64, now: u64| lately - lately / DECAY_DIVISOR + now.saturating_sub(before);
         self.lately.worked = add(self.lately.worked, self.done.worked, done.worked);
         self.lately.waited = add(self.lately.waited, self.done.waited, done.waited);
         (self.at, self.done) = (now, done);
     }
 
-    const fn is_wanted(&self) -> bool {
-        self.lately.waited > self.lately.worked / PART
+    const fn is_contended(&self) -> bool {
+        self.lately.waited > self.lately.worked / THRESHOLD_DIVISOR
     }
 }
 
@@ -88,21 +88,21 @@ mod tests {
 
     #[test]
     fn high_wait_ratio_means_contention() {
-        let (mut share, mut done) = (Share::default(), Times::default());
-        let mut windows = |share: &mut Share, n: u64, worked: u64, waited: u64| {
+        let (mut estimator, mut done) = (Estimator::default(), Times::default());
+        let mut windows = |estimator: &mut Estimator, n: u64, worked: u64, waited: u64| {
             for _ in 0..n {
                 done = Times { worked: done.worked + worked, waited: done.waited + waited };
-                share.look(share.at + WINDOW, done);
+                estimator.sample(estimator.at + WINDOW, done);
             }
-            share.is_wanted()
+            estimator.is_contended()
         };
-        assert!(!windows(&mut share, 100, 6_000_000, 1_000_000), "disk completion overhead is not contention");
-        assert!(!windows(&mut share, 1, 6_000_000, 2_500_000), "a single window is not contention");
-        assert!(windows(&mut share, 20, 6_000_000, 2_000_000));
-        assert!(windows(&mut share, 20, 600_000, 200_000), "the ratio also applies at low load");
-        assert!(!windows(&mut share, 40, 6_000_000, 100_000), "the estimate decays");
-        share.look(share.at + WINDOW, Times::default());
-        assert!(!share.is_wanted(), "decreasing counters count as no activity");
+        assert!(!windows(&mut estimator, 100, 6_000_000, 1_000_000), "disk completion overhead is not contention");
+        assert!(!windows(&mut estimator, 1, 6_000_000, 2_500_000), "a single window is not contention");
+        assert!(windows(&mut estimator, 20, 6_000_000, 2_000_000));
+        assert!(windows(&mut estimator, 20, 600_000, 200_000), "the ratio also applies at low load");
+        assert!(!windows(&mut estimator, 40, 6_000_000, 100_000), "the estimate decays");
+        estimator.sample(estimator.at + WINDOW, Times::default());
+        assert!(!estimator.is_contended(), "decreasing counters count as no activity");
     }
 
     /// Two threads that never sleep, on one CPU: each waits for about half of the time.
@@ -122,7 +122,7 @@ mod tests {
                 spin(until);
                 // Without scheduler statistics the file is missing or all zeros.
                 let counts = contention.schedstat.as_ref().and_then(read).is_some_and(|times| times.worked > 0);
-                assert_eq!(contention.wants(u64::MAX), counts);
+                assert_eq!(contention.is_contended(u64::MAX), counts);
             })
         });
         for thread in threads {

@@ -41,7 +41,7 @@ mod tag {
 }
 
 /// Resources that must stay alive while an operation is in flight.
-struct Held {
+struct OpResources {
     /// The file or socket.
     _file: Rc<dyn Any>,
     /// The I/O buffer.
@@ -51,7 +51,7 @@ struct Held {
 enum Slot {
     /// A single-shot operation.
     Op {
-        held: Held,
+        resources: OpResources,
         waker: Option<Waker>,
         progress: Progress,
         /// Whether the operation may never complete unless cancelled.
@@ -63,7 +63,7 @@ enum Slot {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
-    UnderWay,
+    InFlight,
     /// In flight, but its future was dropped.
     Abandoned,
     /// It has completed with this result.
@@ -139,7 +139,7 @@ pub(super) struct Driver {
     /// Deadlines of armed timeouts, earliest last.
     alarms: Vec<u64>,
     /// Timeout arguments, kept until the kernel copies them on submission.
-    moments: VecDeque<Box<types::Timespec>>,
+    timespecs: VecDeque<Box<types::Timespec>>,
     /// Buffer for reading the eventfd counter.
     woken: Box<u64>,
     eventfd: OwnedFd,
@@ -181,7 +181,7 @@ impl Driver {
             slots: Slab::with_capacity(1024),
             backlog: VecDeque::new(),
             alarms: Vec::new(),
-            moments: VecDeque::new(),
+            timespecs: VecDeque::new(),
             woken: Box::new(0),
             eventfd,
             listening: false,
@@ -211,14 +211,14 @@ impl Driver {
     }
 
     /// Starts the operation `entry` and keeps `resources` alive for it. An `endless` operation is cancelled when its future is dropped.
-    fn start(&mut self, entry: squeue::Entry, held: Held, endless: bool) -> usize {
+    fn start(&mut self, entry: squeue::Entry, resources: OpResources, endless: bool) -> usize {
         self.disk += usize::from(!endless);
-        let key = self.slots.insert(Slot::Op { held, waker: None, progress: Progress::UnderWay, endless });
+        let key = self.slots.insert(Slot::Op { resources, waker: None, progress: Progress::InFlight, endless });
         self.push(entry.user_data(key as u64));
         key
     }
 
-    fn poll(&mut self, key: usize, cx: &Context<'_>) -> Poll<(i32, Held)> {
+    fn poll(&mut self, key: usize, cx: &Context<'_>) -> Poll<(i32, OpResources)> {
         let Slot::Op { waker, progress, .. } = &mut self.slots[key] else { unreachable!("an operation keeps its slot until it is taken") };
         let Progress::Done(result) = *progress else {
             match waker {
@@ -227,8 +227,8 @@ impl Driver {
             }
             return Poll::Pending;
         };
-        let Slot::Op { held, .. } = self.slots.remove(key) else { unreachable!("matched above") };
-        Poll::Ready((result, held))
+        let Slot::Op { resources, .. } = self.slots.remove(key) else { unreachable!("matched above") };
+        Poll::Ready((result, resources))
     }
 
     fn abandon(&mut self, key: usize) {
@@ -269,15 +269,15 @@ impl Driver {
     }
 
     /// Ensures that the core wakes up by `deadline` (ns, same clock as `now`). Alarms are never cancelled, because arming one costs much more than a spurious wake-up.
-    pub(super) fn alarm(&mut self, moment: u64, now: u64) {
-        if self.alarms.last().is_some_and(|next| *next <= moment) {
+    pub(super) fn alarm(&mut self, deadline: u64, now: u64) {
+        if self.alarms.last().is_some_and(|next| *next <= deadline) {
             return;
         }
-        let after = Duration::from_nanos(moment.saturating_sub(now).max(1));
+        let after = Duration::from_nanos(deadline.saturating_sub(now).max(1));
         let timespec = Box::new(types::Timespec::from(after));
         let entry = opcode::Timeout::new(&raw const *timespec).build().user_data(tag::ALARM);
-        self.alarms.push(moment);
-        self.moments.push_back(timespec);
+        self.alarms.push(deadline);
+        self.timespecs.push_back(timespec);
         self.push(entry);
     }
 
@@ -287,7 +287,7 @@ impl Driver {
     }
 
     /// Whether there is nothing to submit and nothing to reap.
-    pub(super) fn is_quiet(&mut self) -> bool {
+    pub(super) fn is_idle(&mut self) -> bool {
         let submission = self.ring.submission();
         let waits = !self.backlog.is_empty() || !submission.is_empty() || submission.taskrun() || submission.cq_overflow();
         drop(submission);
@@ -309,7 +309,7 @@ impl Driver {
         // SAFETY: without an argument this only works on the ring's own queues; see `push` for what the entries point to.
         let entered = unsafe { self.ring.submitter().enter::<libc::sigset_t>(waiting, u32::from(sleep), self.flags, None) };
         match entered {
-            Ok(taken) if taken == waiting as usize && self.backlog.is_empty() => self.moments.clear(),
+            Ok(taken) if taken == waiting as usize && self.backlog.is_empty() => self.timespecs.clear(),
             Ok(_) => {}
             // Transient errors: a signal, a full completion queue, or lack of memory.
             Err(e) if matches!(e.raw_os_error(), Some(libc::EINTR | libc::EBUSY | libc::EAGAIN | libc::ETIME)) => {}
@@ -341,7 +341,7 @@ impl Driver {
         match &mut self.slots[key] {
             Slot::Op { progress: Progress::Abandoned, .. } => drop(self.slots.remove(key)),
             Slot::Op { waker, progress, .. } => {
-                assert!(*progress == Progress::UnderWay, "the kernel completed an operation twice");
+                assert!(*progress == Progress::InFlight, "the kernel completed an operation twice");
                 *progress = Progress::Done(result);
                 self.woke.extend(waker.take());
             }
@@ -373,7 +373,7 @@ impl Driver {
 impl Drop for Driver {
     /// Leaks the buffers of in-flight operations, because closing the ring does not wait for them to complete.
     fn drop(&mut self) {
-        std::mem::forget((std::mem::take(&mut self.slots), std::mem::take(&mut self.moments), std::mem::take(&mut self.woken)));
+        std::mem::forget((std::mem::take(&mut self.slots), std::mem::take(&mut self.timespecs), std::mem::take(&mut self.woken)));
     }
 }
 
@@ -390,8 +390,8 @@ pub(super) struct Op {
 }
 
 impl Op {
-    fn start(driver: &Rc<RefCell<Driver>>, entry: squeue::Entry, held: Held, endless: bool) -> Self {
-        let key = driver.borrow_mut().start(entry, held, endless);
+    fn start(driver: &Rc<RefCell<Driver>>, entry: squeue::Entry, resources: OpResources, endless: bool) -> Self {
+        let key = driver.borrow_mut().start(entry, resources, endless);
         Self { driver: Rc::clone(driver), key: Some(key) }
     }
 
@@ -404,8 +404,8 @@ impl Op {
         into: usize,
         len: usize,
     ) -> Self {
-        let entry = opcode::Read::new(types::Fd(fd), memory.place(into, len), len as u32).offset(position).build();
-        Self::start(driver, entry, Held { _file: file, memory: Some(memory) }, false)
+        let entry = opcode::Read::new(types::Fd(fd), memory.ptr_at(into, len), len as u32).offset(position).build();
+        Self::start(driver, entry, OpResources { _file: file, memory: Some(memory) }, false)
     }
 
     /// Writes the range `piece` of the buffer at `position`. With `synced`, completes once the data is durable.
@@ -419,20 +419,20 @@ impl Op {
     ) -> Self {
         let (from, len) = (piece.start, piece.len());
         let flags = if synced { libc::RWF_DSYNC } else { 0 };
-        let entry = opcode::Write::new(types::Fd(fd), memory.place(from, len), len as u32).offset(position).rw_flags(flags).build();
-        Self::start(driver, entry, Held { _file: file, memory: Some(memory) }, false)
+        let entry = opcode::Write::new(types::Fd(fd), memory.ptr_at(from, len), len as u32).offset(position).rw_flags(flags).build();
+        Self::start(driver, entry, OpResources { _file: file, memory: Some(memory) }, false)
     }
 
     /// fdatasync.
     pub(super) fn sync(driver: &Rc<RefCell<Driver>>, (fd, file): (RawFd, Rc<dyn Any>)) -> Self {
         let entry = opcode::Fsync::new(types::Fd(fd)).flags(types::FsyncFlags::DATASYNC).build();
-        Self::start(driver, entry, Held { _file: file, memory: None }, false)
+        Self::start(driver, entry, OpResources { _file: file, memory: None }, false)
     }
 
     /// Waits until the socket is writable, connected or failed.
     pub(super) fn writable(driver: &Rc<RefCell<Driver>>, (fd, file): (RawFd, Rc<dyn Any>)) -> Self {
         let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLOUT as u32).build();
-        Self::start(driver, entry, Held { _file: file, memory: None }, true)
+        Self::start(driver, entry, OpResources { _file: file, memory: None }, true)
     }
 }
 
@@ -442,9 +442,9 @@ impl Future for Op {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let key = self.key.expect("a future that has ended is not polled again");
         let polled = self.driver.borrow_mut().poll(key, cx);
-        polled.map(|(result, held)| {
+        polled.map(|(result, resources)| {
             self.key = None;
-            (usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)), held.memory)
+            (usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)), resources.memory)
         })
     }
 }

@@ -12,11 +12,11 @@ use super::{
     contention::Contention,
     driver::{Driver, Op, RingStats},
     memory::Memory,
-    patience::{For, Patience},
+    idle_poll::{WaitKind, IdlePoll},
     tasks::{self, Inbox, Ready},
     timers::{Sleep, Timers},
 };
-use crate::Share;
+use crate::SchedulingClass;
 use std::{
     any::Any,
     cell::{Cell, RefCell},
@@ -39,7 +39,7 @@ const BACKGROUND_PART: u64 = 10;
 /// Maximum run time credit that background tasks can accumulate, in ns.
 const CREDIT_MAX: u64 = 1_000_000;
 /// Number of tasks run between clock reads.
-const LOOK_EVERY: u32 = 8;
+const TASKS_PER_CLOCK_READ: u32 = 8;
 
 /// Returns the nanoseconds since the first call in this process.
 pub(super) fn now() -> u64 {
@@ -57,16 +57,16 @@ pub(super) struct Local {
     slice_ends: Cell<u64>,
     /// Time that tasks have run.
     busy: Cell<u64>,
-    patience: RefCell<Patience>,
+    idle_poll: RefCell<IdlePoll>,
     contention: RefCell<Contention>,
 }
 
 impl Local {
     /// Spawns a detached task.
-    pub(super) fn spawn(&self, share: Share, task: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(&self, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
         let inbox = Arc::clone(&self.inbox);
         let schedule = async_task::WithInfo(move |task, info: async_task::ScheduleInfo| inbox.schedule(task, info.woken_while_running));
-        let (task, handle) = async_task::Builder::new().metadata(share).spawn_local(|_| task, schedule);
+        let (task, handle) = async_task::Builder::new().metadata(class).spawn_local(|_| task, schedule);
         handle.detach();
         task.schedule();
     }
@@ -88,8 +88,8 @@ impl Local {
     }
 
     /// Whether other threads compete for this core's CPU.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.contention.borrow_mut().wants(now())
+    pub(super) fn is_cpu_contended(&self) -> bool {
+        self.contention.borrow_mut().is_contended(now())
     }
 
     pub(super) fn busy(&self) -> u64 {
@@ -126,20 +126,20 @@ impl Executor {
     /// Creates the ring. An idle core busy-polls for up to `idle_poll` before it sleeps.
     pub(super) fn new(idle_poll: Duration) -> io::Result<Self> {
         let eventfd = crate::sys::eventfd()?;
-        let bell = std::fs::File::from(eventfd.as_fd().try_clone_to_owned()?);
-        let ring = move || {
+        let wake_fd = std::fs::File::from(eventfd.as_fd().try_clone_to_owned()?);
+        let wake_core = move || {
             // Fails only if the counter is full, in which case a wake-up is already pending.
-            let _ = io::Write::write(&mut &bell, &1_u64.to_ne_bytes());
+            let _ = io::Write::write(&mut &wake_fd, &1_u64.to_ne_bytes());
         };
         let driver = Driver::new(eventfd)?;
         let local = Local {
-            inbox: Inbox::new(ring),
+            inbox: Inbox::new(wake_core),
             ready: Rc::default(),
             driver: Rc::new(RefCell::new(driver)),
             timers: Rc::default(),
             slice_ends: Cell::new(0),
             busy: Cell::new(0),
-            patience: RefCell::new(Patience::new(idle_poll)),
+            idle_poll: RefCell::new(IdlePoll::new(idle_poll)),
             contention: RefCell::new(Contention::new()),
         };
         Ok(Self { local: Rc::new(local) })
@@ -150,16 +150,16 @@ impl Executor {
     }
 
     /// Runs tasks until `main` completes. Unfinished tasks are then leaked, because the kernel may still write to their buffers and the process is about to exit. The core does not busy-poll while `pool_is_busy` returns true.
-    pub(super) fn run<T: 'static>(self, main: impl Future<Output = T> + 'static, others_work: impl Fn() -> bool) -> io::Result<T> {
+    pub(super) fn run<T: 'static>(self, main: impl Future<Output = T> + 'static, pool_is_busy: impl Fn() -> bool) -> io::Result<T> {
         let local = self.local;
         let outcome = Rc::new(RefCell::new(None));
         let place = Rc::clone(&outcome);
         let here = tasks::enter(&local.inbox, &local.ready);
-        local.spawn(Share::Serve, async move {
+        local.spawn(SchedulingClass::Serve, async move {
             let ended = main.await;
             *place.borrow_mut() = Some(ended);
         });
-        let ended = turn(&local, &outcome, &others_work);
+        let ended = event_loop(&local, &outcome, &pool_is_busy);
         local.inbox.close();
         drop(here);
         std::mem::forget(local);
@@ -168,34 +168,34 @@ impl Executor {
 }
 
 /// Runs the event loop until `outcome` is set.
-fn turn<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, others_work: &dyn Fn() -> bool) -> io::Result<T> {
+fn event_loop<T>(local: &Rc<Local>, outcome: &RefCell<Option<T>>, pool_is_busy: &dyn Fn() -> bool) -> io::Result<T> {
     let (mut wake, mut credit): (Vec<Waker>, u64) = (Vec::new(), 0);
     loop {
         while let Some(task) = local.inbox.take() {
             local.ready.push(task, false);
         }
-        let served = run_slice(local, Share::Serve, SERVE_SLICE);
+        let served = run_slice(local, SchedulingClass::Serve, SERVE_SLICE);
         if let Some(outcome) = outcome.borrow_mut().take() {
             return Ok(outcome);
         }
         let mut ran = served;
         credit = (credit + served / BACKGROUND_PART).min(CREDIT_MAX);
-        if !local.ready.is_empty(Share::Background) {
-            if local.ready.is_empty(Share::Serve) {
-                ran += run_slice(local, Share::Background, BACKGROUND_SLICE);
+        if !local.ready.is_empty(SchedulingClass::Background) {
+            if local.ready.is_empty(SchedulingClass::Serve) {
+                ran += run_slice(local, SchedulingClass::Background, BACKGROUND_SLICE);
             } else if credit > 0 {
-                let took = run_slice(local, Share::Background, credit.min(BACKGROUND_SLICE));
+                let took = run_slice(local, SchedulingClass::Background, credit.min(BACKGROUND_SLICE));
                 (ran, credit) = (ran + took, credit.saturating_sub(took));
             }
         }
         local.busy.set(local.busy.get() + ran);
-        ask_kernel(local, &mut wake, others_work)?;
+        poll_events(local, &mut wake, pool_is_busy)?;
         wake.drain(..).for_each(Waker::wake);
     }
 }
 
 /// Fires expired timers and polls the ring, blocking if no task is runnable.
-fn ask_kernel(local: &Local, wake: &mut Vec<Waker>, others_work: &dyn Fn() -> bool) -> io::Result<()> {
+fn poll_events(local: &Local, wake: &mut Vec<Waker>, pool_is_busy: &dyn Fn() -> bool) -> io::Result<()> {
     {
         let mut timers = local.timers.borrow_mut();
         if let Some(next) = timers.next() {
@@ -207,38 +207,38 @@ fn ask_kernel(local: &Local, wake: &mut Vec<Waker>, others_work: &dyn Fn() -> bo
             }
         }
     }
-    let idle = wake.is_empty() && local.ready.is_empty(Share::Serve) && local.ready.is_empty(Share::Background);
+    let idle = wake.is_empty() && local.ready.is_empty(SchedulingClass::Serve) && local.ready.is_empty(SchedulingClass::Background);
     let mut driver = local.driver.borrow_mut();
     if !idle {
-        return if driver.is_quiet() { Ok(()) } else { driver.enter(false, wake) };
+        return if driver.is_idle() { Ok(()) } else { driver.enter(false, wake) };
     }
-    if !others_work() && look(local, &mut driver, wake)? {
+    if !pool_is_busy() && busy_poll(local, &mut driver, wake)? {
         return driver.enter(false, wake);
     }
-    let sleep = local.inbox.doze();
+    let sleep = local.inbox.prepare_park();
     let entered = driver.enter(sleep, wake);
     local.inbox.awake();
     entered
 }
 
 /// Submits pending entries and busy-polls if that is likely to pay off. Returns whether an event arrived.
-fn look(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result<bool> {
-    let what = if driver.awaits_disk() { For::Disk } else { For::Anything };
-    let mut patience = local.patience.borrow_mut();
-    let Some(ns) = patience.look(what) else { return Ok(false) };
+fn busy_poll(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result<bool> {
+    let what = if driver.awaits_disk() { WaitKind::Disk } else { WaitKind::Anything };
+    let mut idle_poll = local.idle_poll.borrow_mut();
+    let Some(ns) = idle_poll.next_poll(what) else { return Ok(false) };
     let began = now();
-    if local.contention.borrow_mut().wants(began) {
+    if local.contention.borrow_mut().is_contended(began) {
         return Ok(false);
     }
     // Every completion counts, even one that wakes no task: an expired alarm must be re-armed before the core sleeps.
     let completed = driver.stats.completed;
-    if !driver.is_quiet() {
+    if !driver.is_idle() {
         driver.enter(false, wake)?;
     }
     let until = began + ns;
     let timer = local.timers.borrow().next().unwrap_or(u64::MAX);
-    let news = loop {
-        if driver.stats.completed != completed || !local.inbox.is_empty() || !driver.is_quiet() {
+    let has_event = loop {
+        if driver.stats.completed != completed || !local.inbox.is_empty() || !driver.is_idle() {
             break true;
         }
         let now = now();
@@ -247,24 +247,24 @@ fn look(local: &Local, driver: &mut Driver, wake: &mut Vec<Waker>) -> io::Result
         }
         std::hint::spin_loop();
     };
-    patience.looked(what, news);
-    local.contention.borrow_mut().looked(now().saturating_sub(began));
-    Ok(news)
+    idle_poll.record_poll(what, has_event);
+    local.contention.borrow_mut().record_poll(now().saturating_sub(began));
+    Ok(has_event)
 }
 
 /// Runs the runnable tasks of a class for about `slice` ns and returns the elapsed time.
-fn run_slice(local: &Local, share: Share, slice: u64) -> u64 {
-    if local.ready.is_empty(share) {
+fn run_slice(local: &Local, class: SchedulingClass, slice: u64) -> u64 {
+    if local.ready.is_empty(class) {
         return 0;
     }
     let began = now();
     let ends = began + slice;
     local.slice_ends.set(ends);
     let mut ran = 0_u32;
-    while let Some(task) = local.ready.pop(share) {
+    while let Some(task) = local.ready.pop(class) {
         task.run();
         ran += 1;
-        if (share == Share::Background || ran.is_multiple_of(LOOK_EVERY)) && now() >= ends {
+        if (class == SchedulingClass::Background || ran.is_multiple_of(TASKS_PER_CLOCK_READ)) && now() >= ends {
             break;
         }
     }

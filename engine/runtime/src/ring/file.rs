@@ -71,7 +71,7 @@ pub(super) fn disk_error(doing: &'static str, path: &Path, source: io::Error) ->
 }
 
 /// Whether the operation should be retried.
-fn passes(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
 }
 
@@ -100,7 +100,7 @@ impl RingFile {
                     let full = io::Error::new(io::ErrorKind::StorageFull, format!("only {done} of {len} bytes could be written"));
                     return Err(disk_error("write", &self.path, full));
                 }
-                Err(e) if passes(&e) => {}
+                Err(e) if is_transient(&e) => {}
                 Err(e) => return Err(disk_error("write", &self.path, e)),
             }
         }
@@ -138,7 +138,7 @@ impl File for RingFile {
                         break;
                     }
                 }
-                Err(e) if passes(&e) => {}
+                Err(e) if is_transient(&e) => {}
                 Err(e) => return Err(disk_error("read", &self.path, e)),
             }
         }

@@ -20,12 +20,12 @@ const KEPT_BYTES_ALL: usize = 8 << 20;
 const SIZES: usize = (KEPT_BYTES_MAX / BLOCK_BYTES).trailing_zeros() as usize + 1;
 
 #[derive(Default)]
-struct Kept {
+struct BufferCache {
     free: [Vec<NonNull<u8>>; SIZES],
     bytes: usize,
 }
 
-impl Drop for Kept {
+impl Drop for BufferCache {
     fn drop(&mut self) {
         for (size, free) in self.free.iter_mut().enumerate() {
             for at in free.drain(..) {
@@ -36,7 +36,7 @@ impl Drop for Kept {
 }
 
 thread_local! {
-    static KEPT: RefCell<Kept> = RefCell::default();
+    static KEPT: RefCell<BufferCache> = RefCell::default();
 }
 
 /// Returns the size class of `capacity`, or `None` if it is too large to cache.
@@ -66,7 +66,7 @@ impl Memory {
         let blocks = bytes.div_ceil(BLOCK_BYTES).max(1);
         let capacity = if blocks * BLOCK_BYTES <= KEPT_BYTES_MAX { blocks.next_power_of_two() } else { blocks } * BLOCK_BYTES;
         let kept = class(capacity).and_then(|class| {
-            let take = |kept: &RefCell<Kept>| {
+            let take = |kept: &RefCell<BufferCache>| {
                 let mut kept = kept.borrow_mut();
                 let at = kept.free[class].pop()?;
                 kept.bytes -= capacity;
@@ -84,7 +84,7 @@ impl Memory {
     ///
     /// # Panics
     /// If the range exceeds the capacity.
-    pub(super) fn place(&self, from: usize, len: usize) -> *mut u8 {
+    pub(super) fn ptr_at(&self, from: usize, len: usize) -> *mut u8 {
         assert!(from.checked_add(len).is_some_and(|end| end <= self.capacity), "{len} bytes from {from} of {} bytes", self.capacity);
         // SAFETY: just checked to lie inside the allocation.
         unsafe { self.at.as_ptr().add(from) }
@@ -97,7 +97,7 @@ impl Memory {
     }
 
     fn grow(&mut self, by: usize) -> *mut u8 {
-        let at = self.place(self.filled, by);
+        let at = self.ptr_at(self.filled, by);
         self.filled += by;
         at
     }
@@ -146,7 +146,7 @@ impl Deref for Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        let keep = |kept: &RefCell<Kept>| {
+        let keep = |kept: &RefCell<BufferCache>| {
             let mut kept = kept.borrow_mut();
             let class = class(self.capacity).filter(|_| kept.bytes + self.capacity <= KEPT_BYTES_ALL)?;
             kept.bytes += self.capacity;

@@ -23,7 +23,7 @@ mod executor;
 mod file;
 mod memory;
 mod net;
-mod patience;
+mod idle_poll;
 mod raw;
 mod tasks;
 mod timers;
@@ -34,7 +34,7 @@ pub use file::{RingBuf, RingBytes, RingFile};
 pub use net::{RingConn, RingListener, RingRead, RingWrite};
 
 use crate::{
-    Backend, CoreId, Nanos, Open, Result, Rt, Share, Space,
+    Backend, CoreId, Nanos, Open, Result, Rt, SchedulingClass, Space,
     cores::{CorePlan, StartError},
     paths,
     pool::{Pool, panic_message},
@@ -125,8 +125,8 @@ impl Rt for RingRt {
         self.shared.random.borrow_mut().next_u64()
     }
 
-    fn is_crowded(&self) -> bool {
-        self.shared.local.is_crowded()
+    fn is_cpu_contended(&self) -> bool {
+        self.shared.local.is_cpu_contended()
     }
 
     fn sleep(&self, d: Duration) -> impl Future<Output = ()> + 'static {
@@ -146,7 +146,7 @@ impl Rt for RingRt {
         }
     }
 
-    fn spawn(&self, name: &'static str, share: Share, task: impl Future<Output = ()> + 'static) {
+    fn spawn(&self, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
         let rt = self.clone();
         let guarded = async move {
             let caught = futures_lite::FutureExt::catch_unwind(AssertUnwindSafe(task)).await;
@@ -154,7 +154,7 @@ impl Rt for RingRt {
                 rt.halt(&format!("task {name} panicked: {}", panic_message(&*panic)));
             }
         };
-        self.shared.local.spawn(share, guarded);
+        self.shared.local.spawn(class, guarded);
     }
 
     fn offload<T: Send + 'static>(
@@ -221,7 +221,7 @@ impl Rt for RingRt {
         RingListener::listen(&self.shared.local, at, true)
     }
 
-    async fn listen_alone(&self, at: SocketAddr) -> Result<RingListener> {
+    async fn listen_exclusive(&self, at: SocketAddr) -> Result<RingListener> {
         RingListener::listen(&self.shared.local, at, false)
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! Before sleeping, a core sets a flag ([`Inbox::prepare_park`]) and then checks the inbox again. A waker pushes its task and then checks the flag. Both use sequentially consistent fences, so at least one side sees the other's write.
 
-use crate::Share;
+use crate::SchedulingClass;
 use async_task::Runnable;
 use crossbeam::queue::SegQueue;
 use std::{
@@ -23,7 +23,7 @@ use std::{
 };
 
 /// A task that is ready.
-pub(super) type Task = Runnable<Share>;
+pub(super) type Task = Runnable<SchedulingClass>;
 
 /// The core's own queues.
 #[derive(Default)]
@@ -33,30 +33,30 @@ pub(super) struct Ready {
 }
 
 impl Ready {
-    fn of(&self, share: Share) -> &RefCell<VecDeque<Task>> {
-        match share {
-            Share::First | Share::Serve => &self.serve,
-            Share::Background => &self.background,
+    fn of(&self, class: SchedulingClass) -> &RefCell<VecDeque<Task>> {
+        match class {
+            SchedulingClass::First | SchedulingClass::Serve => &self.serve,
+            SchedulingClass::Background => &self.background,
         }
     }
 
     /// Enqueues a task at the back. A [`SchedulingClass::First`] task goes to the front unless it yielded.
     pub(super) fn push(&self, task: Task, yields: bool) {
-        let share = *task.metadata();
-        let mut queue = self.of(share).borrow_mut();
-        if share == Share::First && !yields {
+        let class = *task.metadata();
+        let mut queue = self.of(class).borrow_mut();
+        if class == SchedulingClass::First && !yields {
             queue.push_front(task);
         } else {
             queue.push_back(task);
         }
     }
 
-    pub(super) fn pop(&self, share: Share) -> Option<Task> {
-        self.of(share).borrow_mut().pop_front()
+    pub(super) fn pop(&self, class: SchedulingClass) -> Option<Task> {
+        self.of(class).borrow_mut().pop_front()
     }
 
-    pub(super) fn is_empty(&self, share: Share) -> bool {
-        self.of(share).borrow().is_empty()
+    pub(super) fn is_empty(&self, class: SchedulingClass) -> bool {
+        self.of(class).borrow().is_empty()
     }
 }
 
@@ -66,16 +66,16 @@ thread_local! {
 }
 
 /// Registers this thread as the executor of `inbox` until the guard is dropped.
-pub(super) fn enter(inbox: &Arc<Inbox>, ready: &Rc<Ready>) -> Here {
+pub(super) fn enter(inbox: &Arc<Inbox>, ready: &Rc<Ready>) -> EnterGuard {
     let before = HERE.replace(Some((Arc::clone(inbox), Rc::clone(ready))));
     assert!(before.is_none(), "a thread runs one core");
-    Here
+    EnterGuard
 }
 
 /// Guard returned by [`enter`].
-pub(super) struct Here;
+pub(super) struct EnterGuard;
 
-impl Drop for Here {
+impl Drop for EnterGuard {
     fn drop(&mut self) {
         HERE.take();
     }
@@ -135,7 +135,7 @@ impl Inbox {
     }
 
     /// Marks the core as sleeping. Returns false if it must stay awake because the inbox is not empty.
-    pub(super) fn doze(&self) -> bool {
+    pub(super) fn prepare_park(&self) -> bool {
         self.asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.tasks.is_empty() {

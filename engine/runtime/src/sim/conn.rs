@@ -53,7 +53,7 @@ impl Drop for Socket {
 impl SimRt {
     /// Returns the network, or `None` if this incarnation of the node has ended.
     fn net(&self) -> Option<std::cell::RefMut<'_, Net>> {
-        self.world.alive(self.node, self.life).then(|| self.world.net.borrow_mut())
+        self.world.alive(self.node, self.incarnation).then(|| self.world.net.borrow_mut())
     }
 }
 
@@ -65,9 +65,9 @@ pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
     let failed = net_error(format!("connect to {to}"));
     let target = Net::node_at(rt.node, to.ip()).unwrap_or(rt.node);
     for attempt in 0..SYN_TRIES {
-        let delay = latency(rt.node, target, &mut rt.world.dice.borrow_mut());
+        let delay = latency(rt.node, target, &mut rt.world.rng.borrow_mut());
         rt.later(delay, || ()).await;
-        let Some(answer) = rt.net().map(|mut net| net.syn(&rt.world, (rt.node, rt.life), to)) else {
+        let Some(answer) = rt.net().map(|mut net| net.syn(&rt.world, (rt.node, rt.incarnation), to)) else {
             return pending().await;
         };
         match answer {
@@ -82,7 +82,7 @@ pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
                 return Err(failed(io::ErrorKind::ConnectionRefused));
             }
             Syn::Lost => {
-                rt.world.dice.borrow_mut().count("dial_unanswered");
+                rt.world.rng.borrow_mut().count("dial_unanswered");
                 rt.sleep(Duration::from_secs(1 << attempt)).await;
             }
         }
@@ -92,7 +92,7 @@ pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
 
 pub(super) async fn listen(rt: &SimRt, at: SocketAddr) -> Result<SimListener> {
     let id = rt.world.id();
-    let Some(bound) = rt.net().map(|mut net| net.listen(id, (rt.node, rt.core, rt.life), at)) else {
+    let Some(bound) = rt.net().map(|mut net| net.listen(id, (rt.node, rt.core, rt.incarnation), at)) else {
         return pending().await;
     };
     let at = bound.map_err(|source| IoError::Net { doing: format!("listen on {at}"), source })?;

@@ -82,7 +82,7 @@ pub enum DiskFault {
     /// The next sync fails with EIO: of a file, it drops what was dirty; of a directory, see [`FaultPlan::sync_error`].
     SyncError,
     /// The next directory sync fails with EIO; its changes stay visible, but no later sync covers them. No known file system does this. Code that recognises stale names tolerates it.
-    NamesGivenUp,
+    DirChangesDropped,
     /// The next write fails with ENOSPC.
     NoSpace,
     /// The next write lands this many blocks away; never before block 0.
@@ -108,7 +108,7 @@ impl DiskFault {
         match self {
             Self::ReadError => op == DiskOp::Read,
             Self::WriteError | Self::NoSpace | Self::Misdirected { .. } => op == DiskOp::Write,
-            Self::SyncError | Self::NamesGivenUp => op == DiskOp::Sync,
+            Self::SyncError | Self::DirChangesDropped => op == DiskOp::Sync,
             Self::Stall(_) => true,
         }
     }

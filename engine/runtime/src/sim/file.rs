@@ -55,13 +55,13 @@ const NAME_NS: std::ops::RangeInclusive<u64> = 5_000..=500_000;
 
 impl SimRt {
     /// Runs `op` on this node's disk, unless this incarnation has ended.
-    pub(super) fn with_disk<T>(&self, op: impl FnOnce(&mut Disk, &mut super::dice::Dice) -> T) -> Option<T> {
-        if !self.world.alive(self.node, self.life) {
+    pub(super) fn with_disk<T>(&self, op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T) -> Option<T> {
+        if !self.world.alive(self.node, self.incarnation) {
             return None;
         }
         let mut nodes = self.world.nodes.borrow_mut();
         let node = nodes.get_mut(&self.node)?;
-        Some(op(&mut node.disk, &mut self.world.dice.borrow_mut()))
+        Some(op(&mut node.disk, &mut self.world.rng.borrow_mut()))
     }
 
     /// Calls `begin`, then `end` after a simulated latency, and returns the result of `end`. The last argument of `end` is whether the future is still awaited. Never completes if this incarnation has ended.
@@ -70,17 +70,17 @@ impl SimRt {
         op: DiskOp,
         path: &Path,
         begin: impl FnOnce(&mut Disk) -> B,
-        end: impl FnOnce(&mut Disk, &mut super::dice::Dice, B, bool) -> io::Result<T> + 'static,
+        end: impl FnOnce(&mut Disk, &mut super::rng::SimRng, B, bool) -> io::Result<T> + 'static,
     ) -> io::Result<T> {
-        let Some((begun, delay)) = self.with_disk(|disk, dice| {
+        let Some((begun, delay)) = self.with_disk(|disk, rng| {
             let range = match op {
                 DiskOp::Read => READ_NS,
                 DiskOp::Write => WRITE_NS,
                 DiskOp::Sync => SYNC_NS,
                 DiskOp::Name => NAME_NS,
             };
-            let stall = disk.stall(path, op, dice).as_nanos() as u64;
-            (begin(disk), dice.skewed(range) * disk.slowness + stall)
+            let stall = disk.stall(path, op, rng).as_nanos() as u64;
+            (begin(disk), rng.skewed(range) * disk.slowness + stall)
         }) else {
             return pending().await;
         };
@@ -90,7 +90,7 @@ impl SimRt {
         self.world.call_after(delay, move |world| {
             // One holder is this event; the other is the future that waits.
             let waited_for = Rc::strong_count(&slot) > 1;
-            let ended = rt.with_disk(|disk, dice| end(disk, dice, begun, waited_for));
+            let ended = rt.with_disk(|disk, rng| end(disk, rng, begun, waited_for));
             if let Some(answer) = ended {
                 world.trace(b'd', [op as u64, rt.node.0, u64::from(answer.is_ok())]);
                 Slot::fill(&slot, answer);
@@ -104,9 +104,9 @@ impl SimRt {
         &self,
         doing: &'static str,
         path: &Path,
-        change: impl FnOnce(&mut Disk, &mut super::dice::Dice) -> io::Result<T> + 'static,
+        change: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> io::Result<T> + 'static,
     ) -> Result<T> {
-        self.disk_op(DiskOp::Name, path, |_| (), move |disk, dice, (), _| change(disk, dice)).await.map_err(disk_error(doing, path))
+        self.disk_op(DiskOp::Name, path, |_| (), move |disk, rng, (), _| change(disk, rng)).await.map_err(disk_error(doing, path))
     }
 }
 
@@ -136,7 +136,7 @@ impl File for SimFile {
     async fn read_at(&self, position: u64, len: usize) -> Result<Vec<u8>> {
         check_aligned("read", &self.path, position, len)?;
         let (ino, path) = (self.ino, self.path.clone());
-        let read = move |disk: &mut Disk, dice: &mut super::dice::Dice, (), _| disk.read(&path, ino, position, len, dice);
+        let read = move |disk: &mut Disk, rng: &mut super::rng::SimRng, (), _| disk.read(&path, ino, position, len, rng);
         self.rt.disk_op(DiskOp::Read, &self.path, |_| (), read).await.map_err(disk_error("read", &self.path))
     }
 
@@ -147,26 +147,26 @@ impl File for SimFile {
         let data = Bytes::from(buf.bytes);
         self.rt.world.trace(b'w', [ino, position, u64::from(crc32fast::hash(&data))]);
         let begin = |disk: &mut Disk| disk.begin_write(ino, position, data);
-        let end = move |disk: &mut Disk, dice: &mut super::dice::Dice, id, waited_for: bool| {
-            if !waited_for && dice.coin() {
+        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, id, waited_for: bool| {
+            if !waited_for && rng.coin() {
                 disk.cancel_write(id);
                 return Ok(());
             }
-            disk.finish_write(&path, id, dice)
+            disk.finish_write(&path, id, rng)
         };
         self.rt.disk_op(DiskOp::Write, &self.path, begin, end).await.map_err(disk_error("write", &self.path))
     }
 
     async fn sync(&self) -> Result<()> {
         let (ino, path) = (self.ino, self.path.clone());
-        let end = move |disk: &mut Disk, dice: &mut super::dice::Dice, mark, _| disk.sync(&path, ino, mark, dice);
+        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, mark, _| disk.sync(&path, ino, mark, rng);
         self.rt.disk_op(DiskOp::Sync, &self.path, |disk| disk.mark(), end).await.map_err(disk_error("sync", &self.path))
     }
 
     async fn write_synced_at(&self, position: u64, buf: SimBuf) -> Result<()> {
         self.write_at(position, buf).await?;
         let (ino, path) = (self.ino, self.path.clone());
-        let end = move |disk: &mut Disk, dice: &mut super::dice::Dice, mark, _| disk.sync_write(&path, ino, mark, dice);
+        let end = move |disk: &mut Disk, rng: &mut super::rng::SimRng, mark, _| disk.sync_write(&path, ino, mark, rng);
         self.rt.disk_op(DiskOp::Sync, &self.path, |disk| disk.mark(), end).await.map_err(disk_error("sync", &self.path))
     }
 
@@ -195,7 +195,7 @@ impl SimBuf {
         Self { bytes: Vec::with_capacity(capacity), capacity }
     }
 
-    fn check_room(&self, more: usize) {
+    fn check_capacity(&self, more: usize) {
         let (len, capacity) = (self.bytes.len(), self.capacity);
         assert!(more <= capacity - len, "{more} bytes do not fit behind {len} in a buffer of {capacity}");
     }
@@ -211,12 +211,12 @@ impl IoBuf for SimBuf {
     }
 
     fn put(&mut self, bytes: &[u8]) {
-        self.check_room(bytes.len());
+        self.check_capacity(bytes.len());
         self.bytes.extend_from_slice(bytes);
     }
 
     fn put_zeros(&mut self, n: usize) {
-        self.check_room(n);
+        self.check_capacity(n);
         self.bytes.resize(self.bytes.len() + n, 0);
     }
 

@@ -39,9 +39,9 @@
 //! To stay deterministic, a program must not use `tokio::select!` without `biased` (it uses thread-local randomness) or iterate over a map with a random hasher.
 
 mod conn;
-mod dice;
+mod rng;
 mod disk;
-mod draw;
+mod schedule_rng;
 mod faults;
 mod file;
 mod net;
@@ -50,14 +50,14 @@ mod rt;
 mod world;
 
 pub use conn::{SimConn, SimConnRead, SimConnWrite, SimListener};
-pub use draw::Draw;
+pub use schedule_rng::ScheduleRng;
 pub use faults::{DiskFault, FaultPlan};
 pub use file::{SimBuf, SimFile};
 pub use node::{DiskImage, SimDisk, SimNode};
 pub use rt::SimRt;
 
 use crate::{CoreId, NodeId};
-use dice::Dice;
+use rng::SimRng;
 use net::Net;
 use std::{cell::RefCell, collections::BTreeMap, fmt, future::Future, rc::Rc, time::Duration};
 use world::{RunEnd, State, World};
@@ -157,7 +157,7 @@ impl Sim {
     #[must_use]
     pub fn new(config: impl Into<SimConfig>) -> Self {
         let SimConfig { seed, faults } = config.into();
-        Self { world: Rc::new(World::new(seed, Dice::new(seed, faults), Net::default())) }
+        Self { world: Rc::new(World::new(seed, SimRng::new(seed, faults), Net::default())) }
     }
 
     /// The node of this id. The first call makes it and turns it on.
@@ -200,8 +200,8 @@ impl Sim {
                 *slot.borrow_mut() = Some(answer);
             }
         });
-        let life = node.life();
-        self.run_until(|| result.borrow().is_some() || !self.world.alive(node.id, life), BLOCK_ON_LIMIT)?;
+        let incarnation = node.incarnation();
+        self.run_until(|| result.borrow().is_some() || !self.world.alive(node.id, incarnation), BLOCK_ON_LIMIT)?;
         let answer = result.borrow_mut().take();
         answer.ok_or_else(|| Stopped::NodeDown { seed: self.world.seed, node: node.id, halted: self.halted(node.id) })
     }
@@ -257,7 +257,7 @@ impl Sim {
     /// Returns how often each fault and crash outcome has occurred.
     #[must_use]
     pub fn coverage(&self) -> BTreeMap<&'static str, u64> {
-        self.world.dice.borrow().coverage().clone()
+        self.world.rng.borrow().coverage().clone()
     }
 
     /// A rolling hash over polls, disk and network: equal for equal runs.
@@ -274,30 +274,30 @@ impl Sim {
 
     /// Changes the plan of faults from now on, say to `FaultPlan::none()` for a phase of recovery.
     pub fn set_faults(&self, faults: FaultPlan) {
-        self.world.dice.borrow_mut().plan = faults;
+        self.world.rng.borrow_mut().plan = faults;
     }
 
     /// A number below `n` from the seed, for the test's own choices. `n` is not 0.
     #[must_use]
     pub fn below(&self, n: u64) -> u64 {
-        self.world.dice.borrow_mut().below(n)
+        self.world.rng.borrow_mut().below(n)
     }
 
     /// Nothing sent from `from` arrives at `to`, until healed. The other direction is a link of its own.
     pub fn cut(&self, from: NodeId, to: NodeId) {
-        self.world.dice.borrow_mut().count("link_cut");
+        self.world.rng.borrow_mut().count("link_cut");
         self.world.net.borrow_mut().cut(from, to);
     }
 
     /// Nothing sent from `from` arrives at `to` for `d`.
     pub fn clog(&self, from: NodeId, to: NodeId, d: Duration) {
-        self.world.dice.borrow_mut().count("link_clog");
+        self.world.rng.borrow_mut().count("link_clog");
         self.world.net.borrow_mut().clog(&self.world, from, to, nanos(d));
     }
 
     /// Multiplies the latency from `from` to `to` until healed; 1 is a healthy link.
     pub fn slow_link(&self, from: NodeId, to: NodeId, times: u64) {
-        self.world.dice.borrow_mut().count("link_slow");
+        self.world.rng.borrow_mut().count("link_slow");
         self.world.net.borrow_mut().slow_down(from, to, times);
     }
 
@@ -315,7 +315,7 @@ impl Sim {
     pub fn reset_conns(&self, a: NodeId, b: NodeId) {
         let mut net = self.world.net.borrow_mut();
         for conn in net.between(a, b) {
-            self.world.dice.borrow_mut().count("conn_reset");
+            self.world.rng.borrow_mut().count("conn_reset");
             net.reset(&self.world, conn);
         }
     }

@@ -44,17 +44,17 @@ impl SimNode {
     pub fn start<F: Future<Output = ()> + 'static>(&self, core: CoreId, task: impl FnOnce(SimRt) -> F) {
         assert!(self.is_up(), "node {} is down: restart it first", self.id);
         let task = task(self.rt(core));
-        self.world.spawn((self.id, core, self.life()), "main", Box::pin(task));
+        self.world.spawn((self.id, core, self.incarnation()), "main", Box::pin(task));
     }
 
     /// Returns a core's runtime handle, for use inside a run or for calls that do not wait.
     #[must_use]
     pub fn rt(&self, core: CoreId) -> SimRt {
-        SimRt { world: self.world.clone(), node: self.id, core, life: self.life() }
+        SimRt { world: self.world.clone(), node: self.id, core, incarnation: self.incarnation() }
     }
 
-    pub(super) fn life(&self) -> u64 {
-        self.world.nodes.borrow().get(&self.id).map_or(0, |node| node.life)
+    pub(super) fn incarnation(&self) -> u64 {
+        self.world.nodes.borrow().get(&self.id).map_or(0, |node| node.incarnation)
     }
 
     /// Whether its process runs.
@@ -76,7 +76,7 @@ impl SimNode {
 
     /// Moves the wall clock by this many milliseconds.
     pub fn jump_wall(&self, by_ms: i64) {
-        self.world.dice.borrow_mut().count("wall_jump");
+        self.world.rng.borrow_mut().count("wall_jump");
         if let Some(node) = self.world.nodes.borrow_mut().get_mut(&self.id) {
             node.clock.wall_offset_ms += by_ms;
         }
@@ -110,11 +110,11 @@ impl DiskImage {
 }
 
 impl SimDisk {
-    fn with<T>(&self, op: impl FnOnce(&mut Disk, &mut super::dice::Dice) -> T) -> T {
+    fn with<T>(&self, op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T) -> T {
         let world = &self.node.world;
         let mut nodes = world.nodes.borrow_mut();
         let node = nodes.get_mut(&self.node.id).expect("a node with a handle was made by Sim::node");
-        op(&mut node.disk, &mut world.dice.borrow_mut())
+        op(&mut node.disk, &mut world.rng.borrow_mut())
     }
 
     /// Every file that the node sees, with its length in bytes, sorted by path.
@@ -135,30 +135,30 @@ impl SimDisk {
 
     /// Corrupts the durable byte at `position` by flipping the bits of `mask`.
     pub fn flip(&self, path: &Path, position: u64, mask: u8) -> io::Result<()> {
-        self.with(|disk, dice| {
-            dice.count("bit_rot");
+        self.with(|disk, rng| {
+            rng.count("bit_rot");
             disk.flip(path, position, mask)
         })
     }
 
     /// Makes the 512-byte sector at `position` return EIO until it is rewritten.
-    pub fn spoil(&self, path: &Path, position: u64) -> io::Result<()> {
-        self.with(|disk, _| disk.spoil(path, position))
+    pub fn mark_bad_sector(&self, path: &Path, position: u64) -> io::Result<()> {
+        self.with(|disk, _| disk.mark_bad_sector(path, position))
     }
 
     /// Permanently removes a directory entry.
     pub fn lose_name(&self, path: &Path) -> io::Result<()> {
-        self.with(|disk, dice| disk.lose_name(path, dice))
+        self.with(|disk, rng| disk.lose_name(path, rng))
     }
 
     /// Injects a fault, once, into the next matching operation on a path that contains `piece`.
     pub fn inject(&self, piece: &str, fault: DiskFault) {
-        self.with(|disk, _| disk.want(piece, fault));
+        self.with(|disk, _| disk.inject(piece, fault));
     }
 
     /// Clears pending injected faults and restores normal speed. Bad sectors remain.
-    pub fn calm(&self) {
-        self.with(|disk, _| disk.calm());
+    pub fn clear_faults(&self) {
+        self.with(|disk, _| disk.clear_faults());
     }
 
     /// Limits the space, in bytes; `None`: as good as unlimited.
@@ -168,8 +168,8 @@ impl SimDisk {
 
     /// Makes every operation take this many times as long; 1 is a healthy disk.
     pub fn slow_down(&self, times: u64) {
-        self.with(|disk, dice| {
-            dice.count("disk_slow");
+        self.with(|disk, rng| {
+            rng.count("disk_slow");
             disk.slowness = times.max(1);
         });
     }
@@ -202,6 +202,6 @@ impl SimDisk {
     /// If the node is up: a disk is exchanged while it is off.
     pub fn restore(&self, image: &DiskImage) {
         assert!(!self.node.is_up(), "node {} is up: its disk can't be exchanged", self.node.id);
-        self.with(|disk, dice| disk.restore(&image.files, dice));
+        self.with(|disk, rng| disk.restore(&image.files, rng));
     }
 }

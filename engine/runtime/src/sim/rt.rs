@@ -2,13 +2,13 @@
 
 use super::{
     conn::{SimConn, SimListener},
-    dice::Dice,
+    rng::SimRng,
     disk::Disk,
     faults::DiskOp,
     file::{SimFile, disk_error},
     world::{Event, Halting, Later, Slot, TimerKey, World, panic_message},
 };
-use crate::{CoreId, IoError, Nanos, NodeId, Open, Result, Rt, Share, Space};
+use crate::{CoreId, IoError, Nanos, NodeId, Open, Result, Rt, SchedulingClass, Space};
 use std::{
     future::{Future, pending, poll_fn},
     net::SocketAddr,
@@ -29,7 +29,7 @@ pub struct SimRt {
     pub(super) world: Rc<World>,
     pub(super) node: NodeId,
     pub(super) core: CoreId,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
 }
 
 impl SimRt {
@@ -42,13 +42,13 @@ impl SimRt {
     /// True with probability `p`, for tests that vary what a node is asked to do.
     #[must_use]
     pub fn chance(&self, p: f64) -> bool {
-        self.world.dice.borrow_mut().chance(p)
+        self.world.rng.borrow_mut().chance(p)
     }
 }
 
 impl std::fmt::Debug for SimRt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "SimRt(n{}/c{}, incarnation {})", self.node, self.core, self.life)
+        write!(f, "SimRt(n{}/c{}, incarnation {})", self.node, self.core, self.incarnation)
     }
 }
 
@@ -72,20 +72,20 @@ impl Rt for SimRt {
     fn wall_ms(&self) -> i64 {
         let mut nodes = self.world.nodes.borrow_mut();
         let Some(node) = nodes.get_mut(&self.node) else { return WALL_START_MS };
-        let mut dice = self.world.dice.borrow_mut();
-        let p = dice.plan.wall_jump;
-        if dice.fault("wall_jump", p) {
-            node.clock.wall_offset_ms = dice.below(7_200_001) as i64 - 3_600_000;
+        let mut rng = self.world.rng.borrow_mut();
+        let p = rng.plan.wall_jump;
+        if rng.fault("wall_jump", p) {
+            node.clock.wall_offset_ms = rng.below(7_200_001) as i64 - 3_600_000;
         }
         WALL_START_MS + (self.world.now.get() / 1_000_000) as i64 + node.clock.wall_offset_ms
     }
 
     fn rand(&self) -> u64 {
-        self.world.dice.borrow_mut().bits()
+        self.world.rng.borrow_mut().bits()
     }
 
     // CPU contention is not simulated.
-    fn is_crowded(&self) -> bool {
+    fn is_cpu_contended(&self) -> bool {
         false
     }
 
@@ -98,11 +98,11 @@ impl Rt for SimRt {
     }
 
     fn yield_if_needed(&self) -> impl Future<Output = ()> + 'static {
-        yield_once(self.world.dice.borrow_mut().below(4) == 0)
+        yield_once(self.world.rng.borrow_mut().below(4) == 0)
     }
 
-    fn spawn(&self, name: &'static str, _class: Share, task: impl Future<Output = ()> + 'static) {
-        self.world.spawn((self.node, self.core, self.life), name, Box::pin(task));
+    fn spawn(&self, name: &'static str, _class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+        self.world.spawn((self.node, self.core, self.incarnation), name, Box::pin(task));
     }
 
     fn offload<T: Send + 'static>(
@@ -112,12 +112,12 @@ impl Rt for SimRt {
     ) -> impl Future<Output = Result<T>> + 'static {
         let rt = self.clone();
         async move {
-            if !rt.world.alive(rt.node, rt.life) {
+            if !rt.world.alive(rt.node, rt.incarnation) {
                 return pending().await;
             }
             let done = catch_unwind(AssertUnwindSafe(job))
                 .map_err(|payload| IoError::JobPanicked { job: name, message: panic_message(payload.as_ref()) });
-            let delay = rt.world.dice.borrow_mut().skewed(10_000..=5_000_000);
+            let delay = rt.world.rng.borrow_mut().skewed(10_000..=5_000_000);
             rt.later(delay, move || done).await
         }
     }
@@ -130,9 +130,9 @@ impl Rt for SimRt {
 
     async fn open(&self, path: &Path, how: Open) -> Result<SimFile> {
         let (at, rt) = (path.to_owned(), self.clone());
-        let open = move |disk: &mut Disk, dice: &mut Dice| {
+        let open = move |disk: &mut Disk, rng: &mut SimRng| {
             let ino = match how {
-                Open::Create => disk.create(&at, dice)?,
+                Open::Create => disk.create(&at, rng)?,
                 Open::Read | Open::ReadWrite => disk.resolve(&at)?,
             };
             disk.opened(ino)?;
@@ -158,7 +158,7 @@ impl Rt for SimRt {
 
     async fn create_dir_all(&self, dir: &Path) -> Result<()> {
         let at = dir.to_owned();
-        self.name_op("create directory", dir, move |disk, dice| disk.create_dir_all(&at, dice)).await
+        self.name_op("create directory", dir, move |disk, rng| disk.create_dir_all(&at, rng)).await
     }
 
     async fn remove_dir(&self, dir: &Path) -> Result<()> {
@@ -173,7 +173,7 @@ impl Rt for SimRt {
 
     async fn sync_dir(&self, dir: &Path) -> Result<()> {
         let at = dir.to_owned();
-        let end = move |disk: &mut Disk, dice: &mut Dice, mark, _| disk.sync_dir(&at, mark, dice);
+        let end = move |disk: &mut Disk, rng: &mut SimRng, mark, _| disk.sync_dir(&at, mark, rng);
         self.disk_op(DiskOp::Sync, dir, |disk| disk.mark(), end).await.map_err(disk_error("sync directory", dir))
     }
 
@@ -196,7 +196,7 @@ impl SimRt {
         let later = Later::new();
         let (slot, rt) = (later.0.clone(), self.clone());
         self.world.call_after(delay, move |world| {
-            if world.alive(rt.node, rt.life) {
+            if world.alive(rt.node, rt.incarnation) {
                 Slot::fill(&slot, make());
             }
         });
@@ -234,12 +234,12 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let world = &self.rt.world;
-        if !world.alive(self.rt.node, self.rt.life) {
+        if !world.alive(self.rt.node, self.rt.incarnation) {
             return Poll::Pending;
         }
         let due = match self.timer {
             None => {
-                let late = world.dice.borrow_mut().skewed(100..=50_000);
+                let late = world.rng.borrow_mut().skewed(100..=50_000);
                 world.now.get().saturating_add(self.rt.true_delay(self.wanted)).saturating_add(late)
             }
             Some(key) if world.now.get() >= key.0 => return Poll::Ready(()),

@@ -5,7 +5,7 @@ mod faults;
 mod net;
 
 use super::*;
-use crate::{Conn, ConnRead, ConnWrite, CoreId, File, IoBuf, IoError, Listener, NodeId, Open, Rt, Share, mailbox::mailbox, rt::timeout};
+use crate::{Conn, ConnRead, ConnWrite, CoreId, File, IoBuf, IoError, Listener, NodeId, Open, Rt, SchedulingClass, mailbox::mailbox, rt::timeout};
 use bytes::{Bytes, BytesMut};
 use std::{
     cell::{Cell, RefCell},
@@ -36,7 +36,7 @@ async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
     loop {
         let (mut reader, mut writer) = listener.accept().await?.split();
         let (rt2, file, end) = (rt.clone(), file.clone(), end.clone());
-        rt.spawn("serve", Share::Serve, async move {
+        rt.spawn("serve", SchedulingClass::Serve, async move {
             let mut bytes = BytesMut::with_capacity(4096);
             while reader.recv(&mut bytes).await.is_ok_and(|n| n > 0) {
                 let mut buf = file.buf(4096);
@@ -57,7 +57,7 @@ async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
 }
 
 /// Sends ten messages and returns how many were acknowledged.
-async fn talk(rt: SimRt, to: std::net::SocketAddr) -> usize {
+async fn run_client(rt: SimRt, to: std::net::SocketAddr) -> usize {
     let mut answered = 0;
     for n in 0..10_u8 {
         rt.sleep(Duration::from_millis(rt.rand() % 20)).await;
@@ -92,7 +92,7 @@ fn busy_run(seed: u64, faults: FaultPlan) -> (u64, Duration, BTreeMap<&'static s
     for core in [C0, C1] {
         let (answered, to) = (answered.clone(), server.addr(7400));
         client.start(core, |rt| async move {
-            answered.set(answered.get() + talk(rt, to).await);
+            answered.set(answered.get() + run_client(rt, to).await);
         });
     }
     sim.crash_at_poll(N1, 40 + seed % 100);
@@ -143,7 +143,7 @@ fn ready_tasks_run_in_any_order() {
 fn deadlock_names_the_tasks() {
     let sim = Sim::new(1);
     sim.node(N1).start(C1, |rt| async move {
-        rt.spawn("waits", Share::Serve, std::future::pending());
+        rt.spawn("waits", SchedulingClass::Serve, std::future::pending());
         // A timer that is cancelled must not hide the deadlock.
         let _ = timeout(&rt, Duration::from_millis(1), timeout(&rt, HOUR, std::future::pending::<()>())).await;
         std::future::pending::<()>().await;
@@ -172,7 +172,7 @@ fn limit_of_time_is_kept() {
 fn panic_fails_the_run() {
     let sim = Sim::new(3);
     sim.node(N1).start(C0, |rt| async move {
-        rt.spawn("breaks", Share::Background, async { panic!("index {} of {}", 7, 5) });
+        rt.spawn("breaks", SchedulingClass::Background, async { panic!("index {} of {}", 7, 5) });
     });
     let stopped = sim.run_for(SECOND).expect_err("a task panics");
     assert_eq!(stopped.to_string(), "seed 3: task n1/c0/breaks panicked: index 7 of 5");
@@ -187,7 +187,7 @@ fn halt_stops_the_node_and_not_the_run() {
     let flag = after.clone();
     sim.node(N1).start(C0, |rt| async move {
         let rt2 = rt.clone();
-        rt.spawn("neighbour", Share::Serve, async move {
+        rt.spawn("neighbour", SchedulingClass::Serve, async move {
             rt2.sleep(2 * SECOND).await;
             flag.set(true);
         });
@@ -229,19 +229,19 @@ fn crash_comes_at_each_poll() {
 }
 
 /// Calls into the runtime from its destructor.
-struct Nuisance {
+struct UsesRtOnDrop {
     rt: SimRt,
     dropped: Rc<Cell<u32>>,
     held: Option<(SimFile, SimConn)>,
 }
 
-impl Drop for Nuisance {
+impl Drop for UsesRtOnDrop {
     fn drop(&mut self) {
         self.dropped.set(self.dropped.get() + 1);
         self.held = None;
         let (rt, _) = (self.rt.clone(), self.rt.rand());
         let _ = (rt.mono(), rt.wall_ms());
-        self.rt.spawn("from a destructor", Share::Serve, async move { rt.sleep(SECOND).await });
+        self.rt.spawn("from a destructor", SchedulingClass::Serve, async move { rt.sleep(SECOND).await });
         drop(self.rt.sleep(SECOND));
         drop(self.rt.open(Path::new("/x"), Open::Create));
     }
@@ -270,7 +270,7 @@ fn destructors_may_use_the_runtime() {
                     let listener = rt.listen("127.0.0.1:0".parse().expect("an address")).await.expect("free");
                     let conn = rt.dial(listener.local()).await.expect("someone listens");
                     let file = rt.open(Path::new("/f"), Open::Create).await.expect("enough space");
-                    let _nuisance = Nuisance { rt: rt.clone(), dropped, held: Some((file, conn)) };
+                    let _guard = UsesRtOnDrop { rt: rt.clone(), dropped, held: Some((file, conn)) };
                     rt.sleep(HOUR).await;
                 });
             }
@@ -292,7 +292,7 @@ fn handles_of_a_previous_incarnation_are_inert() {
     sim.restart(N1);
     let ran = Rc::new(Cell::new(false));
     let flag = ran.clone();
-    old.spawn("ghost", Share::Serve, async move { flag.set(true) });
+    old.spawn("ghost", SchedulingClass::Serve, async move { flag.set(true) });
     node.start(C0, |_| async move {
         let _ = file.write_at(0, filled(&file, 1, 1)).await;
         unreachable!("I/O of a dead process never completes");
@@ -436,9 +436,9 @@ fn seeds_are_numbers_or_ranges() {
 
 #[test]
 fn skewed_stays_in_its_range_and_reaches_both_ends() {
-    let mut dice = dice::Dice::new(1, FaultPlan::none());
+    let mut rng = rng::SimRng::new(1, FaultPlan::none());
     for (low, high) in [(1, 1), (5, 6), (100, 50_000), (3, 4), (1, u64::MAX)] {
-        let drawn: Vec<u64> = (0..10_000).map(|_| dice.skewed(low..=high)).collect();
+        let drawn: Vec<u64> = (0..10_000).map(|_| rng.skewed(low..=high)).collect();
         assert!(drawn.iter().all(|n| (low..=high).contains(n)), "{low}..={high}");
         let span = high - low;
         assert!(drawn.iter().any(|n| *n >= high - span / 4), "{low}..={high} never gets near its end");

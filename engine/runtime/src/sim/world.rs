@@ -6,7 +6,7 @@
 //!
 //! A task belongs to one *incarnation* of its node. A crash or exit ends the incarnation, and a restart begins the next. Calls through a handle of an ended incarnation (from a destructor or a late event) are ignored.
 
-use super::{Stopped, dice::Dice, disk::Disk, net::Net};
+use super::{Stopped, rng::SimRng, disk::Disk, net::Net};
 use crate::{CoreId, Nanos, NodeId};
 use std::{
     cell::{Cell, RefCell},
@@ -32,7 +32,7 @@ pub(super) struct Halting;
 pub(super) struct World {
     pub(super) seed: u64,
     pub(super) now: Cell<Nanos>,
-    pub(super) dice: RefCell<Dice>,
+    pub(super) rng: RefCell<SimRng>,
     pub(super) nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub(super) net: RefCell<Net>,
     trace: Cell<u64>,
@@ -54,7 +54,7 @@ pub(super) enum Event {
 /// One machine.
 pub(super) struct Node {
     /// Number of starts. Tasks, handles and connections of earlier incarnations are invalid.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) state: State,
     /// The halt message, until the next restart. Set during the poll, before the executor ends the incarnation.
     pub(super) halted: Option<String>,
@@ -96,7 +96,7 @@ pub(super) struct Clock {
 struct Task {
     node: NodeId,
     core: CoreId,
-    life: u64,
+    incarnation: u64,
     name: &'static str,
     /// Absent while it is being polled.
     future: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -130,11 +130,11 @@ pub(super) enum Step {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, dice: Dice, net: Net) -> Self {
+    pub(super) fn new(seed: u64, rng: SimRng, net: Net) -> Self {
         Self {
             seed,
             now: Cell::new(0),
-            dice: RefCell::new(dice),
+            rng: RefCell::new(rng),
             nodes: RefCell::default(),
             net: RefCell::new(net),
             trace: Cell::new(seed),
@@ -168,7 +168,7 @@ impl World {
 
     /// Schedules `event` after `delay`.
     pub(super) fn after(&self, delay: Nanos, event: Event) -> TimerKey {
-        let tie = self.dice.borrow_mut().bits() as u32;
+        let tie = self.rng.borrow_mut().bits() as u32;
         let key = (self.now.get().saturating_add(delay), tie, self.id());
         self.timers.borrow_mut().insert(key, event);
         key
@@ -206,18 +206,18 @@ impl World {
     // Tasks.
 
     /// Whether the given incarnation of the node is still running.
-    pub(super) fn alive(&self, node: NodeId, life: u64) -> bool {
-        self.nodes.borrow().get(&node).is_some_and(|node| node.life == life && node.runs())
+    pub(super) fn alive(&self, node: NodeId, incarnation: u64) -> bool {
+        self.nodes.borrow().get(&node).is_some_and(|node| node.incarnation == incarnation && node.runs())
     }
 
     /// Spawns a task, or drops it if its incarnation has ended.
-    pub(super) fn spawn(&self, (node, core, life): (NodeId, CoreId, u64), name: &'static str, future: Pin<Box<dyn Future<Output = ()>>>) {
-        if !self.alive(node, life) {
+    pub(super) fn spawn(&self, (node, core, incarnation): (NodeId, CoreId, u64), name: &'static str, future: Pin<Box<dyn Future<Output = ()>>>) {
+        if !self.alive(node, incarnation) {
             return;
         }
         let id = self.id();
         let waker = Arc::new(TaskWaker { id, queued: AtomicBool::new(false), ready: self.ready.clone() });
-        self.tasks.borrow_mut().insert(id, Task { node, core, life, name, future: Some(future), waker: waker.clone() });
+        self.tasks.borrow_mut().insert(id, Task { node, core, incarnation, name, future: Some(future), waker: waker.clone() });
         waker.wake();
     }
 
@@ -265,19 +265,19 @@ impl World {
         if ready.is_empty() {
             return None;
         }
-        let any = self.dice.borrow_mut().index(ready.len());
+        let any = self.rng.borrow_mut().index(ready.len());
         Some(ready.swap_remove(any))
     }
 
     /// Polls a task, or performs a scheduled crash or kill of its node instead. Returns false if the task no longer exists or its core is paused.
     fn poll(&self, id: u64) -> bool {
-        let Some((node, core, life, name, waker)) =
-            self.tasks.borrow().get(&id).map(|task| (task.node, task.core, task.life, task.name, task.waker.clone()))
+        let Some((node, core, incarnation, name, waker)) =
+            self.tasks.borrow().get(&id).map(|task| (task.node, task.core, task.incarnation, task.name, task.waker.clone()))
         else {
             return false;
         };
         if self.crash_is_due(node) {
-            self.dice.borrow_mut().count("crash_at_poll");
+            self.rng.borrow_mut().count("crash_at_poll");
             self.power_off(node);
             return true;
         }
@@ -294,7 +294,7 @@ impl World {
             return false;
         };
         self.trace(b'p', [id, node.0, 0]);
-        let cost = self.dice.borrow_mut().within(100..=1000);
+        let cost = self.rng.borrow_mut().within(100..=1000);
         self.now.set(self.now.get() + cost);
         if let Some(node) = self.nodes.borrow_mut().get_mut(&node) {
             node.polls += 1;
@@ -302,7 +302,7 @@ impl World {
         let waker = Waker::from(waker);
         let polled = catch_unwind(AssertUnwindSafe(|| {
             let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
-            if polled.is_pending() && self.alive(node, life) {
+            if polled.is_pending() && self.alive(node, incarnation) {
                 return Some(future);
             }
             drop(future);
@@ -317,7 +317,7 @@ impl World {
             Ok(None) => self.forget(id),
             Err(payload) => {
                 self.forget(id);
-                self.blame(node, core, name, payload.as_ref());
+                self.record_panic(node, core, name, payload.as_ref());
             }
         }
         self.exit_if_halted(node);
@@ -341,10 +341,10 @@ impl World {
     fn pause(&self, node: NodeId, core: CoreId) -> Option<Nanos> {
         let mut nodes = self.nodes.borrow_mut();
         let paused = &mut nodes.get_mut(&node)?.paused;
-        let mut dice = self.dice.borrow_mut();
-        let p = dice.plan.core_pause;
-        if dice.fault("core_pause", p) {
-            let until = self.now.get() + dice.skewed(100_000..=100_000_000);
+        let mut rng = self.rng.borrow_mut();
+        let p = rng.plan.core_pause;
+        if rng.fault("core_pause", p) {
+            let until = self.now.get() + rng.skewed(100_000..=100_000_000);
             paused.insert(core, until);
         }
         paused.get(&core).copied().filter(|until| *until > self.now.get())
@@ -353,12 +353,12 @@ impl World {
     pub(super) fn pause_core(&self, node: NodeId, core: CoreId, until: Nanos) {
         if let Some(node) = self.nodes.borrow_mut().get_mut(&node) {
             node.paused.insert(core, until);
-            self.dice.borrow_mut().count("core_pause");
+            self.rng.borrow_mut().count("core_pause");
         }
     }
 
     /// Records a panic as the failure of the run, unless it was `halt` leaving its poll.
-    fn blame(&self, node: NodeId, core: CoreId, task: &str, payload: &(dyn std::any::Any + Send)) {
+    fn record_panic(&self, node: NodeId, core: CoreId, task: &str, payload: &(dyn std::any::Any + Send)) {
         if payload.is::<Halting>() {
             return;
         }
@@ -373,9 +373,9 @@ impl World {
 
     pub(super) fn boot(&self, id: NodeId) {
         let mut nodes = self.nodes.borrow_mut();
-        let mut dice = self.dice.borrow_mut();
+        let mut rng = self.rng.borrow_mut();
         let node = nodes.entry(id).or_insert_with(|| Node {
-            life: 0,
+            incarnation: 0,
             state: State::Off,
             halted: None,
             polls: 0,
@@ -386,7 +386,7 @@ impl World {
             paused: BTreeMap::new(),
         });
         assert!(node.state != State::Up, "node {id} runs already");
-        node.life += 1;
+        node.incarnation += 1;
         node.state = State::Up;
         node.halted = None;
         node.polls = 0;
@@ -394,38 +394,38 @@ impl World {
         node.kill_at_poll = None;
         node.paused.clear();
         node.clock.booted_at = self.now.get();
-        node.clock.mono_start = dice.below(1 << 40);
-        let ppb = (dice.plan.mono_drift * 1e9) as u64;
-        node.clock.drift_ppb = if ppb > 0 { dice.within(0..=2 * ppb) as i64 - ppb as i64 } else { 0 };
+        node.clock.mono_start = rng.below(1 << 40);
+        let ppb = (rng.plan.mono_drift * 1e9) as u64;
+        node.clock.drift_ppb = if ppb > 0 { rng.within(0..=2 * ppb) as i64 - ppb as i64 } else { 0 };
         if ppb > 0 {
-            dice.count("mono_drift");
+            rng.count("mono_drift");
         }
-        drop((nodes, dice));
+        drop((nodes, rng));
         self.trace(b'b', [id.0, 0, 0]);
         self.net.borrow_mut().node_is_back(self, id);
     }
 
     /// Cuts the node's power.
     pub(super) fn power_off(&self, id: NodeId) {
-        self.end_life(id, State::Off);
-        self.net.borrow_mut().node_lost_power(id, &mut self.dice.borrow_mut());
+        self.end_incarnation(id, State::Off);
+        self.net.borrow_mut().node_lost_power(id, &mut self.rng.borrow_mut());
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id) {
-            node.disk.crash(&mut self.dice.borrow_mut());
+            node.disk.crash(&mut self.rng.borrow_mut());
         }
-        self.dice.borrow_mut().count("crash");
+        self.rng.borrow_mut().count("crash");
     }
 
     /// Ends the node's process; the OS closes its sockets.
     pub(super) fn exit(&self, id: NodeId, counted_as: &'static str) {
-        self.dice.borrow_mut().count(counted_as);
-        self.end_life(id, State::Exited);
+        self.rng.borrow_mut().count(counted_as);
+        self.end_incarnation(id, State::Exited);
         self.net.borrow_mut().node_exited(self, id);
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id) {
-            node.disk.exit(&mut self.dice.borrow_mut());
+            node.disk.exit(&mut self.rng.borrow_mut());
         }
     }
 
-    fn end_life(&self, id: NodeId, state: State) {
+    fn end_incarnation(&self, id: NodeId, state: State) {
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id) {
             node.state = state;
             node.crash_at_poll = None;
@@ -441,7 +441,7 @@ impl World {
         });
         for (core, name, future) in dead {
             if let Err(payload) = catch_unwind(AssertUnwindSafe(|| drop(future))) {
-                self.blame(id, core, name, payload.as_ref());
+                self.record_panic(id, core, name, payload.as_ref());
             }
         }
     }

@@ -4,7 +4,7 @@ use super::*;
 use std::{fs, thread};
 
 /// Runs `work` on a thread of its own, since affinity and memory policy stay with a thread.
-fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+fn on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(work).join().expect("the thread ended well"))
 }
 
@@ -12,14 +12,14 @@ fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 fn run_on_sets_the_thread_affinity() {
     let allowed = allowed_cpus().expect("the allowed CPUs");
     let last = *allowed.last().expect("at least one CPU");
-    let then = apart(|| {
+    let then = on_new_thread(|| {
         run_on(&[last]).expect("an allowed CPU");
         allowed_cpus().expect("the allowed CPUs")
     });
     assert_eq!(then, [last]);
     assert_eq!(allowed_cpus().expect("the allowed CPUs"), allowed, "only that thread was bound");
-    assert!(apart(|| run_on(&[CPUS_MAX])).is_err(), "a CPU beyond the mask is refused");
-    assert!(apart(|| run_on(&[CPUS_MAX - 1])).is_err(), "a CPU that does not exist is refused");
+    assert!(on_new_thread(|| run_on(&[CPUS_MAX])).is_err(), "a CPU beyond the mask is refused");
+    assert!(on_new_thread(|| run_on(&[CPUS_MAX - 1])).is_err(), "a CPU that does not exist is refused");
 }
 
 #[test]
@@ -28,14 +28,14 @@ fn prefer_node_sets_the_thread_memory_policy() {
     if policy().is_empty() {
         return; // A kernel without NUMA has no policies.
     }
-    let then = apart(|| {
+    let then = on_new_thread(|| {
         prefer_node(0).expect("node 0 exists on every machine");
         policy()
     });
     assert!(then.contains(" prefer"), "{}", then.lines().next().unwrap_or_default());
     assert!(!policy().contains(" prefer"), "only that thread was bound");
-    assert!(apart(|| prefer_node(NODES_MAX)).is_err(), "a node beyond the mask is refused");
-    assert!(apart(|| prefer_node(NODES_MAX - 1)).is_err(), "a node that does not exist is refused");
+    assert!(on_new_thread(|| prefer_node(NODES_MAX)).is_err(), "a node beyond the mask is refused");
+    assert!(on_new_thread(|| prefer_node(NODES_MAX - 1)).is_err(), "a node that does not exist is refused");
 }
 
 #[test]

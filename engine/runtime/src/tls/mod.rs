@@ -10,16 +10,16 @@
 
 #![expect(clippy::disallowed_methods, reason = "the files are read by the control thread")]
 
-mod door;
+mod runtime;
 mod name;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use door::Secure;
+pub use runtime::Secure;
 pub use stream::{Stream, StreamRead, StreamWrite};
 
-use crate::Shown;
+use crate::TransportSecurity;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme,
     client::{
@@ -75,11 +75,11 @@ pub enum TlsError {
 #[derive(Clone)]
 pub struct Tls {
     files: Arc<TlsFiles>,
-    now: Arc<RwLock<Arc<Sides>>>,
+    current: Arc<RwLock<Arc<Configs>>>,
 }
 
 /// The rustls configurations built from the files.
-struct Sides {
+struct Configs {
     /// Configuration for accepted connections.
     server: Arc<ServerConfig>,
     /// Configuration for outgoing connections to other nodes.
@@ -88,12 +88,12 @@ struct Sides {
     nodes: Option<Arc<dyn ClientCertVerifier>>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
     /// File contents, for detecting changes.
-    texts: Vec<Text>,
+    texts: Vec<PemFile>,
 }
 
 /// A file that was read.
 #[derive(PartialEq)]
-struct Text {
+struct PemFile {
     path: PathBuf,
     pem: Vec<u8>,
 }
@@ -108,29 +108,29 @@ impl fmt::Debug for Tls {
 impl Tls {
     /// Reads a node's files.
     pub fn read(files: &TlsFiles) -> Result<Self, TlsError> {
-        let sides = Sides::of(files, Text::all(files)?)?;
-        Ok(Self { files: Arc::new(files.clone()), now: Arc::new(RwLock::new(Arc::new(sides))) })
+        let configs = Configs::of(files, PemFile::all(files)?)?;
+        Ok(Self { files: Arc::new(files.clone()), current: Arc::new(RwLock::new(Arc::new(configs))) })
     }
 
     /// Reloads the files for new connections and returns whether they changed. On error the previous configuration stays in effect.
-    pub fn read_again(&self) -> Result<bool, TlsError> {
-        let texts = Text::all(&self.files)?;
-        if texts == self.sides().texts {
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        let texts = PemFile::all(&self.files)?;
+        if texts == self.configs().texts {
             return Ok(false);
         }
-        let sides = Sides::of(&self.files, texts)?;
-        *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(sides);
+        let configs = Configs::of(&self.files, texts)?;
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
         Ok(true)
     }
 
-    fn sides(&self) -> Arc<Sides> {
-        Arc::clone(&self.now.read().unwrap_or_else(PoisonError::into_inner))
+    fn configs(&self) -> Arc<Configs> {
+        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the server configuration, for listeners that do not use this runtime.
     #[must_use]
     pub fn server(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.sides().server)
+        Arc::clone(&self.configs().server)
     }
 
     /// Whether plaintext connections are also accepted.
@@ -141,25 +141,25 @@ impl Tls {
 
     /// Classifies a peer by its certificate chain. For a client, also returns its distinguished name (RFC 2253).
     #[must_use]
-    pub fn shown(&self, chain: Option<&[CertificateDer<'_>]>) -> (Shown, Option<String>) {
-        let Some((cert, between)) = chain.and_then(<[_]>::split_first) else { return (Shown::Encrypted, None) };
-        let sides = self.sides();
+    pub fn identify_peer(&self, chain: Option<&[CertificateDer<'_>]>) -> (TransportSecurity, Option<String>) {
+        let Some((cert, intermediates)) = chain.and_then(<[_]>::split_first) else { return (TransportSecurity::Encrypted, None) };
+        let configs = self.configs();
         let has_signed = |authority: &Option<Arc<dyn ClientCertVerifier>>| {
-            authority.as_ref().is_some_and(|authority| authority.verify_client_cert(cert, between, UnixTime::now()).is_ok())
+            authority.as_ref().is_some_and(|authority| authority.verify_client_cert(cert, intermediates, UnixTime::now()).is_ok())
         };
-        if has_signed(&sides.nodes) {
-            (Shown::Node, None)
-        } else if has_signed(&sides.clients) {
-            (Shown::Encrypted, name::of(cert))
+        if has_signed(&configs.nodes) {
+            (TransportSecurity::Node, None)
+        } else if has_signed(&configs.clients) {
+            (TransportSecurity::Encrypted, name::of(cert))
         } else {
             // The certificate was valid during the handshake but no longer is.
-            (Shown::Encrypted, None)
+            (TransportSecurity::Encrypted, None)
         }
     }
 }
 
-impl Sides {
-    fn of(files: &TlsFiles, texts: Vec<Text>) -> Result<Self, TlsError> {
+impl Configs {
+    fn of(files: &TlsFiles, texts: Vec<PemFile>) -> Result<Self, TlsError> {
         let text = |path: &Path| texts.iter().find(|text| text.path == path).expect("all files were read");
         let provider = Arc::new(ring::default_provider());
         let (chain, key) = (text(&files.cert).certificates()?, text(&files.key));
@@ -187,7 +187,7 @@ impl Sides {
             if all.is_empty() { server.with_no_client_auth() } else { server.with_client_cert_verifier(verifier(all, &files.node_ca)?) };
         let server = Arc::new(server.with_single_cert(chain.clone(), key.clone_key())?);
         let dialling = |roots: RootCertStore| -> Result<_, TlsError> {
-            let nodes = Arc::new(Nodes { roots: Arc::new(roots), provider: Arc::clone(&provider) });
+            let nodes = Arc::new(NodeCertVerifier { roots: Arc::new(roots), provider: Arc::clone(&provider) });
             let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
             let client = client.dangerous().with_custom_certificate_verifier(nodes);
             Ok(Arc::new(client.with_client_auth_cert(chain.clone(), key.clone_key())?))
@@ -197,7 +197,7 @@ impl Sides {
     }
 }
 
-impl Text {
+impl PemFile {
     /// All files of a node.
     fn all(files: &TlsFiles) -> Result<Vec<Self>, TlsError> {
         let paths = [Some(&files.cert), Some(&files.key), files.node_ca.as_ref(), files.client_ca.as_ref()];
@@ -237,12 +237,12 @@ impl Text {
 
 /// Verifier that accepts any certificate signed by the node CA, regardless of its name.
 #[derive(Debug)]
-struct Nodes {
+struct NodeCertVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Nodes {
+impl ServerCertVerifier for NodeCertVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "files of certificates are read by the control thread, before there are cores")]
 
 use super::{Secure, Tls, TlsError, TlsFiles};
-use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Rt, Share, Shown, backend_tests::run, ring::RingRt};
+use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Rt, SchedulingClass, TransportSecurity, backend_tests::run, ring::RingRt};
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::zip;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -54,10 +54,10 @@ fn nodes_authenticate_each_other_and_exchange_data() {
         let (accepted, dialled) = zip(async { listener.accept().await.expect("accept").open().await }, b.dial(at)).await;
         let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
         for conn in [accepted.expect("opened"), dialled.expect("dialled")] {
-            assert_eq!(conn.shown(), Shown::Node);
+            assert_eq!(conn.transport_security(), TransportSecurity::Node);
             let (mut reader, mut writer) = conn.split();
             let done = done.clone();
-            rt.spawn("writer", Share::Serve, async move {
+            rt.spawn("writer", SchedulingClass::Serve, async move {
                 let piece = Bytes::from((0..300_007_u32).map(|n| n as u8).collect::<Vec<_>>());
                 let mut left = BYTES;
                 while left > 0 {
@@ -66,7 +66,7 @@ fn nodes_authenticate_each_other_and_exchange_data() {
                     left -= n;
                 }
             });
-            rt.spawn("reader", Share::Serve, async move {
+            rt.spawn("reader", SchedulingClass::Serve, async move {
                 let (mut got, mut buf) = (0_usize, BytesMut::with_capacity(7_001));
                 while got < BYTES {
                     assert!(reader.recv(&mut buf).await.expect("receive") > 0, "the stream ended after {got} bytes");
@@ -121,10 +121,10 @@ fn clients_are_known_by_their_names() {
         let ann = secure(&rt, &clients.node(&dir, "ann", Some(&nodes), false));
         let shown = async |dialling: &Secure<RingRt>| {
             let opened = zip(async { listener.accept().await.expect("accept").open().await }, dialling.dial(at)).await.0;
-            opened.map(|conn| (conn.shown(), conn.name().map(|name| name.to_string()))).ok()
+            opened.map(|conn| (conn.transport_security(), conn.name().map(|name| name.to_string()))).ok()
         };
-        assert_eq!(shown(&ann).await, Some((Shown::Encrypted, Some("CN=ann".into()))));
-        assert_eq!(shown(&node).await, Some((Shown::Node, None)));
+        assert_eq!(shown(&ann).await, Some((TransportSecurity::Encrypted, Some("CN=ann".into()))));
+        assert_eq!(shown(&node).await, Some((TransportSecurity::Node, None)));
         assert_eq!(shown(&secure(&rt, &Authority::new().node(&dir, "strange", Some(&nodes), false))).await, None);
         let both = Tls::read(&TlsFiles { client_ca: files.node_ca.clone(), ..files });
         assert!(matches!(both, Err(TlsError::File { .. })), "each client would be a node: {both:?}");
@@ -141,14 +141,14 @@ fn files_are_read_again() {
         let tls = Tls::read(&files).expect("good files");
         let shown = || Arc::as_ptr(&tls.server());
         let (clone, before) = (tls.clone(), shown());
-        assert!(!tls.read_again().expect("as they were"));
+        assert!(!tls.reload().expect("as they were"));
         fs::copy(&other.cert, &files.cert).expect("copied");
-        assert!(matches!(tls.read_again(), Err(TlsError::Setup(_))), "the key is another one's");
+        assert!(matches!(tls.reload(), Err(TlsError::Setup(_))), "the key is another one's");
         fs::remove_file(&files.key).expect("removed");
-        assert!(matches!(tls.read_again(), Err(TlsError::File { .. })));
+        assert!(matches!(tls.reload(), Err(TlsError::File { .. })));
         assert_eq!(shown(), before);
         fs::copy(&other.key, &files.key).expect("copied");
-        assert!(tls.read_again().expect("both"));
+        assert!(tls.reload().expect("both"));
         assert_ne!(shown(), before);
         assert_eq!(Arc::as_ptr(&clone.server()), shown(), "all clones");
     });
@@ -162,32 +162,32 @@ fn optional_tls_accepts_plaintext_and_tls() {
         let listener = node.listen(loopback()).await.expect("listen");
         let at = listener.local();
         // The last one begins as a handshake does, but for the third byte.
-        for (dialling, said, shown) in [
-            (Secure::new(rt.clone(), None), &b"hello"[..], Shown::Plain),
-            (node.clone(), b"hello", Shown::Node),
-            (Secure::new(rt.clone(), None), b"\x16\x03\0hello", Shown::Plain),
+        for (dialling, sent, shown) in [
+            (Secure::new(rt.clone(), None), &b"hello"[..], TransportSecurity::Plain),
+            (node.clone(), b"hello", TransportSecurity::Node),
+            (Secure::new(rt.clone(), None), b"\x16\x03\0hello", TransportSecurity::Plain),
         ] {
-            let (heard, ()) = zip(
+            let (received, ()) = zip(
                 async {
                     let conn = listener.accept().await.expect("accept").open().await.expect("opened");
-                    assert_eq!(conn.shown(), shown);
-                    let (mut read, mut heard) = (conn.split().0, BytesMut::with_capacity(3));
-                    while heard.len() < said.len() {
-                        heard.reserve(1);
-                        assert!(read.recv(&mut heard).await.expect("receive") > 0, "{heard:?}");
+                    assert_eq!(conn.transport_security(), shown);
+                    let (mut read, mut received) = (conn.split().0, BytesMut::with_capacity(3));
+                    while received.len() < sent.len() {
+                        received.reserve(1);
+                        assert!(read.recv(&mut received).await.expect("receive") > 0, "{received:?}");
                     }
-                    heard
+                    received
                 },
                 async {
                     let (read, mut write) = dialling.dial(at).await.expect("dialled").split();
-                    for byte in said.chunks(1) {
+                    for byte in sent.chunks(1) {
                         write.send(&[Bytes::copy_from_slice(byte)]).await.expect("send");
                     }
                     drop(read);
                 },
             )
             .await;
-            assert_eq!(&heard[..], said);
+            assert_eq!(&received[..], sent);
         }
     });
 }

@@ -43,7 +43,7 @@ fn validate(batch: &[u8], rules: Rules) -> Result<Validated, BatchError> {
 }
 
 /// Overwrites a header field and recomputes the checksum.
-fn lying(mut batch: BytesMut, at: usize, field: &[u8]) -> BytesMut {
+fn patch_header(mut batch: BytesMut, at: usize, field: &[u8]) -> BytesMut {
     batch[at..at + field.len()].copy_from_slice(field);
     seal(&mut batch);
     batch
@@ -68,7 +68,7 @@ proptest! {
     /// The max timestamp is recomputed from the records, whatever the header claims.
     #[test]
     fn the_largest_timestamp_is_computed(all in prop::collection::vec(row(), 1..30), codec in 0..5_usize, claimed in any::<i64>()) {
-        let mut batch = lying(build(CODECS[codec], &all), 35, &claimed.to_be_bytes());
+        let mut batch = patch_header(build(CODECS[codec], &all), 35, &claimed.to_be_bytes());
         let header = validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
         prop_assert_eq!(header.max_timestamp, all.iter().map(|row| row.0).max().expect("rows"));
         prop_assert_eq!(check(&batch), Ok(header));
@@ -108,7 +108,7 @@ proptest! {
         batch[8..12].copy_from_slice(&len.to_be_bytes());
         batch[21..23].copy_from_slice(&codec.to_be_bytes());
         batch[23..27].copy_from_slice(&(count - 1).to_be_bytes());
-        let batch = lying(batch, 57, &count.to_be_bytes()).freeze();
+        let batch = patch_header(batch, 57, &count.to_be_bytes()).freeze();
         if validate(&batch, Rules::ANY).is_ok() {
             prop_assert_eq!(records(&batch, DecompressLimits::default()).expect("sound").filter(Result::is_ok).count(), count as usize);
         }
@@ -119,7 +119,7 @@ proptest! {
 #[test]
 fn a_missing_largest_timestamp_is_filled_in() {
     for codec in CODECS {
-        let mut batch = lying(build(codec, &rows(&[NOW, NOW + 2, NOW + 1])), 35, &(-1_i64).to_be_bytes());
+        let mut batch = patch_header(build(codec, &rows(&[NOW, NOW + 2, NOW + 1])), 35, &(-1_i64).to_be_bytes());
         let header = validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
         assert_eq!((header.max_timestamp, check(&batch)), (NOW + 2, Ok(header)), "{codec}");
     }
@@ -136,7 +136,7 @@ fn valid_batch_is_unchanged() {
 /// A producer must not set LogAppendTime on a topic where the server assigns timestamps.
 #[test]
 fn topic_determines_the_timestamp_type() {
-    let mut batch = lying(build(Compression::None, &rows(&[NOW, NOW + 5])), 21, &0x08_u16.to_be_bytes());
+    let mut batch = patch_header(build(Compression::None, &rows(&[NOW, NOW + 5])), 21, &0x08_u16.to_be_bytes());
     assert_eq!(validate(&batch, Rules { append_time: true, ..Rules::ANY }), Err(BatchError::AppendTime));
     let header = validate(&batch, Rules::ANY).expect("as Kafka does").apply(&mut batch);
     assert_eq!((header.timestamp_type(), header.max_timestamp), (TimestampType::Create, NOW + 5));
@@ -145,7 +145,7 @@ fn topic_determines_the_timestamp_type() {
 /// Only compaction may set the delete horizon; the other bits are unused.
 #[test]
 fn reserved_attributes_are_cleared() {
-    let mut batch = lying(build(Compression::Lz4, &rows(&[NOW])), 21, &[0x81, 0xc3]);
+    let mut batch = patch_header(build(Compression::Lz4, &rows(&[NOW])), 21, &[0x81, 0xc3]);
     let header = validate(&batch, Rules::ANY).expect("a sound batch").apply(&mut batch);
     assert_eq!((header.attributes, header.delete_horizon(), check(&batch)), (3, None, Ok(header)));
 }
@@ -153,7 +153,7 @@ fn reserved_attributes_are_cleared() {
 #[test]
 fn invalid_producer_headers_are_rejected() {
     let batch = || build(Compression::None, &rows(&[NOW, NOW]));
-    let refused = |at, field: &[u8]| validate(&lying(batch(), at, field), Rules::ANY).expect_err("refused");
+    let refused = |at, field: &[u8]| validate(&patch_header(batch(), at, field), Rules::ANY).expect_err("refused");
     assert_eq!(refused(0, &7_i64.to_be_bytes()), BatchError::Field { field: "baseOffset", value: 7 });
     assert_eq!(refused(21, &0x20_u16.to_be_bytes()), BatchError::Control);
     assert_eq!(refused(21, &0x10_u16.to_be_bytes()), BatchError::Field { field: "producerId", value: -1 });
@@ -187,7 +187,7 @@ fn a_base_timestamp_without_timestamps_is_refused() {
     varint::put(&mut batch, record.len() as i64);
     batch.extend_from_slice(&record);
     let len = (batch.len() - 12) as i32;
-    let batch = lying(batch, 8, &len.to_be_bytes());
+    let batch = patch_header(batch, 8, &len.to_be_bytes());
     assert_eq!(validate(&batch, Rules::ANY), Err(BatchError::Field { field: "baseTimestamp", value: NOW }));
 }
 
@@ -275,7 +275,7 @@ fn large_windows_of_zstd_are_read() {
         batch.extend_from_slice(&packed);
         let len = (batch.len() - 12) as i32;
         batch[8..12].copy_from_slice(&len.to_be_bytes());
-        lying(batch, 21, &4_u16.to_be_bytes())
+        patch_header(batch, 21, &4_u16.to_be_bytes())
     };
     validate(&pack(1), Rules::ANY).expect("one frame");
     validate(&pack(3), Rules::ANY).expect("several frames");

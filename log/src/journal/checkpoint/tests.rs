@@ -54,7 +54,7 @@ proptest! {
         (group.start_offset, group.last_index, group.end_offset) = (Offset(n[0].min(n[2])), Index(n[1].max(n[3])), Offset(n[0].max(n[2])));
         group.max_timestamp = time;
         let mark = segment.then_some(SegmentMark { base_offset: Offset(n[3]), generation: 3, position: n[4] });
-        group.settled = Settled { index: Index(n[3]), term: Term(n[4]), next_offset: Offset(n[0]), segment: mark };
+        group.flushed = Flushed { index: Index(n[3]), term: Term(n[4]), next_offset: Offset(n[0]), segment: mark };
         let mut sequences = [0_i32; 9];
         for (at, (id, count)) in sent.into_iter().enumerate() {
             let sequence = &mut sequences[id as usize];
@@ -70,7 +70,7 @@ proptest! {
         encode_group(&read, &mut again);
         prop_assert_eq!(again, bytes);
         prop_assert_eq!(read.max_timestamp, time);
-        prop_assert_eq!(read.settled, group.settled);
+        prop_assert_eq!(read.flushed, group.flushed);
         prop_assert_eq!(read.producers, group.producers);
     }
 

@@ -3,16 +3,16 @@ use proptest::prelude::*;
 
 fn file_header() -> impl Strategy<Value = FileHeader> {
     (any::<u64>(), any::<u64>(), any::<u16>(), any::<u64>(), any::<u64>(), any::<u64>()).prop_map(
-        |(cluster_id, node_id, home, file_seq, nonce, file_len)| FileHeader { cluster_id, node_id, home, file_seq, nonce, file_len },
+        |(cluster_id, node_id, log_dir, file_seq, nonce, file_len)| FileHeader { cluster_id, node_id, log_dir, file_seq, nonce, file_len },
     )
 }
 
-fn flush_header() -> impl Strategy<Value = FlushHeader> {
+fn commit_header() -> impl Strategy<Value = CommitHeader> {
     (any::<u32>(), any::<u64>(), any::<u64>(), any::<u64>(), any::<u32>(), any::<u32>(), any::<u32>()).prop_map(
-        |(frames, nonce, flush_seq, position, body_len, stamp, prev_crc)| FlushHeader {
+        |(frames, nonce, commit_seq, position, body_len, stamp, prev_crc)| CommitHeader {
             frames,
             nonce,
-            flush_seq,
+            commit_seq,
             position,
             body_len,
             stamp,
@@ -36,9 +36,9 @@ fn frame() -> impl Strategy<Value = (FrameHead, Vec<u8>)> {
     (head, proptest::collection::vec(any::<u8>(), 0..200))
 }
 
-fn settled() -> impl Strategy<Value = Settled> {
+fn flushed() -> impl Strategy<Value = Flushed> {
     let mark = proptest::option::of((any::<u64>(), any::<u32>(), any::<u64>()));
-    (any::<u64>(), any::<u64>(), any::<u64>(), mark).prop_map(|(index, term, next, mark)| Settled {
+    (any::<u64>(), any::<u64>(), any::<u64>(), mark).prop_map(|(index, term, next, mark)| Flushed {
         index: Index(index),
         term: Term(term),
         next_offset: Offset(next),
@@ -62,20 +62,20 @@ proptest! {
     }
 
     #[test]
-    fn commit_header_round_trips(header in flush_header()) {
-        let (read, crc) = FlushHeader::decode(&header.encode()).expect("what we encoded");
+    fn commit_header_round_trips(header in commit_header()) {
+        let (read, crc) = CommitHeader::decode(&header.encode()).expect("what we encoded");
         prop_assert_eq!(read, header);
         prop_assert_eq!(&crc.to_le_bytes()[..], &header.encode()[60..]);
     }
 
     #[test]
-    fn a_flipped_bit_is_seen_in_either_header(file in file_header(), flush in flush_header(), bit in 0usize..512) {
+    fn a_flipped_bit_is_seen_in_either_header(file in file_header(), flush in commit_header(), bit in 0usize..512) {
         let mut bytes = file.encode();
         bytes[bit / 8] ^= 1 << (bit % 8);
         prop_assert!(FileHeader::decode(&bytes).is_err());
         let mut bytes = flush.encode();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(FlushHeader::decode(&bytes).is_err());
+        prop_assert!(CommitHeader::decode(&bytes).is_err());
     }
 
     #[test]
@@ -95,26 +95,26 @@ proptest! {
     }
 
     #[test]
-    fn flush_position_round_trips(settled in settled()) {
+    fn flush_position_round_trips(settled in flushed()) {
         let mut bytes = Vec::new();
         settled.encode(&mut bytes);
         let mut r = Reader::new(&bytes);
-        prop_assert_eq!(Settled::decode(&mut r), Ok(settled));
+        prop_assert_eq!(Flushed::decode(&mut r), Ok(settled));
         prop_assert_eq!(r.left(), 0);
     }
 
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = FileHeader::decode(&bytes);
-        let _ = FlushHeader::decode(&bytes);
-        let _ = Settled::decode(&mut Reader::new(&bytes));
+        let _ = CommitHeader::decode(&bytes);
+        let _ = Flushed::decode(&mut Reader::new(&bytes));
         prop_assert!(Frames::new(&bytes).count() <= bytes.len());
     }
 }
 
 #[test]
 fn a_newer_version_is_refused_by_name() {
-    let header = FileHeader { cluster_id: 1, node_id: 2, home: 3, file_seq: 4, nonce: 5, file_len: 6 };
+    let header = FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 6 };
     let mut bytes = header.encode();
     bytes[4..8].copy_from_slice(&7u32.to_le_bytes());
     let crc = crc32fast::hash(&bytes[..60]);
@@ -124,11 +124,11 @@ fn a_newer_version_is_refused_by_name() {
 
 #[test]
 fn commit_is_valid_only_at_its_position_and_nonce() {
-    let file = FileHeader { cluster_id: 1, node_id: 2, home: 3, file_seq: 4, nonce: 5, file_len: 65536 };
-    let flush = FlushHeader { frames: 1, nonce: 5, flush_seq: 9, position: 8192, body_len: 100, stamp: 0, prev_crc: 0 };
-    assert!(flush.belongs(&file, 8192));
-    assert!(!flush.belongs(&file, 4096), "misdirected");
-    assert!(!flush.belongs(&FileHeader { nonce: 6, ..file }, 8192), "an earlier incarnation of the file");
-    let long = FlushHeader { body_len: 60000, ..flush };
+    let file = FileHeader { cluster_id: 1, node_id: 2, log_dir: 3, file_seq: 4, nonce: 5, file_len: 65536 };
+    let commit = CommitHeader { frames: 1, nonce: 5, commit_seq: 9, position: 8192, body_len: 100, stamp: 0, prev_crc: 0 };
+    assert!(commit.belongs(&file, 8192));
+    assert!(!commit.belongs(&file, 4096), "misdirected");
+    assert!(!commit.belongs(&FileHeader { nonce: 6, ..file }, 8192), "an earlier incarnation of the file");
+    let long = CommitHeader { body_len: 60000, ..commit };
     assert!(!long.belongs(&file, 8192), "past the end of the file");
 }

@@ -11,10 +11,10 @@ fn entries_leave_the_reserve_to_control_frames() {
     let nearly_full = layout(FILE - 5 * 4096, 0);
     assert_eq!(nearly_full.fit(4096, Class::Entry), Fit::Here);
     assert_eq!(nearly_full.fit(2 * 4096, Class::Entry), Fit::No);
-    assert_eq!(nearly_full.fit(3 * 4096, Class::Note), Fit::Here);
-    assert_eq!(nearly_full.fit(4 * 4096, Class::Note), Fit::No, "half of the reserve is for reclaiming space");
-    assert_eq!(nearly_full.fit(5 * 4096, Class::Relief), Fit::Here);
-    assert_eq!(layout(FILE, 0).fit(4096, Class::Relief), Fit::No);
+    assert_eq!(nearly_full.fit(3 * 4096, Class::Control), Fit::Here);
+    assert_eq!(nearly_full.fit(4 * 4096, Class::Control), Fit::No, "half of the reserve is for reclaiming space");
+    assert_eq!(nearly_full.fit(5 * 4096, Class::Reclaim), Fit::Here);
+    assert_eq!(layout(FILE, 0).fit(4096, Class::Reclaim), Fit::No);
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn prepared_file_is_used_only_when_the_commit_does_not_fit() {
     assert_eq!(layout(FILE - 4096, prepared).fit(4096, Class::Entry), Fit::Here);
     assert_eq!(layout(FILE - 4096, prepared).fit(8192, Class::Entry), Fit::Next);
     assert_eq!(layout(FILE - 4096, 5 * 4096).fit(8192, Class::Entry), Fit::No, "the reserve would be lost");
-    assert_eq!(layout(FILE - 4096, 5 * 4096).fit(8192, Class::Note), Fit::Next);
+    assert_eq!(layout(FILE - 4096, 5 * 4096).fit(8192, Class::Control), Fit::Next);
 }
 
 #[test]
@@ -36,6 +36,6 @@ fn extra_file_is_only_for_reclaiming_space() {
     let prepared = FILE - 4096;
     let starved = Layout { extra: FILE, ..layout(FILE, prepared) };
     assert_eq!(starved.fit(4096, Class::Entry), Fit::No);
-    assert_eq!(starved.fit(4096, Class::Note), Fit::No);
-    assert_eq!(starved.fit(4096, Class::Relief), Fit::Next);
+    assert_eq!(starved.fit(4096, Class::Control), Fit::No);
+    assert_eq!(starved.fit(4096, Class::Reclaim), Fit::Next);
 }

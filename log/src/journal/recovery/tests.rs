@@ -6,8 +6,8 @@ use crate::{
     config::GroupConfig,
     journal::{
         checkpoint::{encode_config, encode_group},
-        format::{FrameHead, FrameKind, Settled},
-        gather::Gather,
+        format::{FrameHead, FrameKind, Flushed},
+        batch::JournalBatch,
         sector::Seal,
     },
     lsn::Lsn,
@@ -17,36 +17,36 @@ use millpond_batch::{Builder, Compression};
 use millpond_runtime::{GroupId, Index, NodeId, Offset, Term, sim::Sim};
 use std::path::PathBuf;
 
-const FILE: FileHeader = FileHeader { cluster_id: 0, node_id: 0, home: 0, file_seq: 1, nonce: 7, file_len: 16 * BLOCK_BYTES as u64 };
+const FILE: FileHeader = FileHeader { cluster_id: 0, node_id: 0, log_dir: 0, file_seq: 1, nonce: 7, file_len: 16 * BLOCK_BYTES as u64 };
 
 type Frame = (FrameKind, Vec<u8>);
 
 /// Builds the first journal file, with one commit per row of frames, all for group 1.
-fn file(flushes: &[Vec<Frame>]) -> Vec<u8> {
-    file_after((0, 0), FILE, flushes).0
+fn file(commits: &[Vec<Frame>]) -> Vec<u8> {
+    file_after((0, 0), FILE, commits).0
 }
 
 /// Builds a file that continues from the given commit number and header CRC, and returns the new pair.
-fn file_after((last, mut prev_crc): (u64, u32), header: FileHeader, flushes: &[Vec<Frame>]) -> (Vec<u8>, (u64, u32)) {
+fn file_after((last, mut prev_crc): (u64, u32), header: FileHeader, commits: &[Vec<Frame>]) -> (Vec<u8>, (u64, u32)) {
     let mut bytes = vec![0; header.file_len as usize];
     bytes[..64].copy_from_slice(&header.encode());
-    let mut position = FIRST_FLUSH;
-    for (frames, seq) in flushes.iter().zip(last + 1..) {
-        let mut gather = Gather::new(Vec::with_capacity(1 << 20), Seal { nonce: header.nonce, stamp: seq as u32 }, 1, position, Lsn(0));
+    let mut position = FIRST_COMMIT;
+    for (frames, seq) in commits.iter().zip(last + 1..) {
+        let mut batch = JournalBatch::new(Vec::with_capacity(1 << 20), Seal { nonce: header.nonce, stamp: seq as u32 }, 1, position, Lsn(0));
         for (kind, payload) in frames {
             let head = FrameHead { kind: *kind, variant: 0, group: GroupId(1), index: Index(0), term: Term(0) };
-            gather.put(&head, payload, Lsn(0));
+            batch.put(&head, payload, Lsn(0));
         }
-        let (flush, crc) = gather.finish(seq, prev_crc);
-        bytes[position as usize..position as usize + flush.len()].copy_from_slice(&flush);
+        let (commit, crc) = batch.finish(seq, prev_crc);
+        bytes[position as usize..position as usize + commit.len()].copy_from_slice(&commit);
         prev_crc = crc;
-        position += flush.len() as u64;
+        position += commit.len() as u64;
     }
-    (bytes, (last + flushes.len() as u64, prev_crc))
+    (bytes, (last + commits.len() as u64, prev_crc))
 }
 
 fn config() -> LogConfig {
-    LogConfig { journal_file_bytes: FILE.file_len, flush_bytes_max: 4 * BLOCK_BYTES, disk_reserve_bytes: 0, ..LogConfig::default() }
+    LogConfig { journal_file_bytes: FILE.file_len, commit_bytes_max: 4 * BLOCK_BYTES, disk_reserve_bytes: 0, ..LogConfig::default() }
 }
 
 /// Returns a node whose log directory has these journal files.
@@ -72,7 +72,7 @@ fn open_on(sim: &Sim, append: Option<usize>) -> Result<crate::Recovered, LogErro
     let opened = sim.block_on(NodeId(1), move |rt| async move {
         let (log, recovered) = Log::open(rt, PathBuf::from("/home"), config()).await?;
         if let Some(len) = append {
-            log.wait_room().await;
+            log.wait_for_capacity().await;
             let mut builder = Builder::new(Compression::None, len);
             let headers: [(&[u8], Option<&[u8]>); 0] = [];
             builder.append(0, None, Some(&vec![7; len]), &headers);
@@ -101,33 +101,33 @@ fn create() -> Frame {
     (FrameKind::GroupCreate, out)
 }
 
-fn trim(start: u64, settled: Settled) -> Frame {
+fn trim(start: u64, flushed: Flushed) -> Frame {
     let mut out = Vec::new();
     out.put_u64_le(start);
-    settled.encode(&mut out);
+    flushed.encode(&mut out);
     (FrameKind::Trim, out)
 }
 
 /// Builds a checkpoint frame from start offset, end offset, last index and flush position.
-fn group(start: u64, end: u64, last: u64, settled: Settled) -> Frame {
+fn group(start: u64, end: u64, last: u64, flushed: Flushed) -> Frame {
     let mut group = crate::group::Group::new(GroupId(1), GroupConfig::default());
-    (group.start_offset, group.end_offset, group.last_index, group.settled) = (Offset(start), Offset(end), Index(last), settled);
+    (group.start_offset, group.end_offset, group.last_index, group.flushed) = (Offset(start), Offset(end), Index(last), flushed);
     let mut out = Vec::new();
     encode_group(&group, &mut out);
     (FrameKind::CheckpointGroup, out)
 }
 
-fn refused(flushes: &[Vec<Frame>]) {
-    match open_with(file(flushes)) {
+fn refused(commits: &[Vec<Frame>]) {
+    match open_with(file(commits)) {
         Err(LogError::Corrupt { file, .. }) => assert!(file.starts_with("/home/journal"), "{}", file.display()),
-        other => panic!("{other:?} of {flushes:?}"),
+        other => panic!("{other:?} of {commits:?}"),
     }
 }
 
 #[test]
 fn consistent_journal_opens() {
     open_with(file(&[vec![end(0)], vec![create()]])).expect("sound");
-    open_with(file(&[vec![group(5, 5, 9, Settled { index: Index(9), next_offset: Offset(5), ..Settled::default() }), end(1)]]))
+    open_with(file(&[vec![group(5, 5, 9, Flushed { index: Index(9), next_offset: Offset(5), ..Flushed::default() }), end(1)]]))
         .expect("sound");
 }
 
@@ -139,26 +139,26 @@ fn a_journal_without_a_checkpoint_is_refused_before_anything_is_appended_to_it()
 
 #[test]
 fn invalid_group_checkpoint_is_rejected() {
-    let settled = |index, next| Settled { index: Index(index), next_offset: Offset(next), ..Settled::default() };
-    refused(&[vec![group(0, 0, 0, settled(1, 0)), end(1)]]);
-    refused(&[vec![group(0, 0, 1, settled(1, 1)), end(1)]]);
-    refused(&[vec![group(1, 0, 1, settled(1, 0)), end(1)]]);
-    refused(&[vec![group(0, u64::MAX, 1, settled(1, 0)), end(1)]]);
-    refused(&[vec![group(0, 0, u64::MAX, settled(u64::MAX, 0)), end(1)]]);
+    let flushed = |index, next| Flushed { index: Index(index), next_offset: Offset(next), ..Flushed::default() };
+    refused(&[vec![group(0, 0, 0, flushed(1, 0)), end(1)]]);
+    refused(&[vec![group(0, 0, 1, flushed(1, 1)), end(1)]]);
+    refused(&[vec![group(1, 0, 1, flushed(1, 0)), end(1)]]);
+    refused(&[vec![group(0, u64::MAX, 1, flushed(1, 0)), end(1)]]);
+    refused(&[vec![group(0, 0, u64::MAX, flushed(u64::MAX, 0)), end(1)]]);
 }
 
 #[test]
 fn a_trim_past_the_end_is_refused() {
-    let before = group(0, 10, 3, Settled { index: Index(3), next_offset: Offset(10), ..Settled::default() });
-    refused(&[vec![before.clone(), end(1)], vec![trim(5, Settled { index: Index(3), next_offset: Offset(11), ..Settled::default() })]]);
-    refused(&[vec![before, end(1)], vec![trim(5, Settled { index: Index(4), next_offset: Offset(10), ..Settled::default() })]]);
+    let before = group(0, 10, 3, Flushed { index: Index(3), next_offset: Offset(10), ..Flushed::default() });
+    refused(&[vec![before.clone(), end(1)], vec![trim(5, Flushed { index: Index(3), next_offset: Offset(11), ..Flushed::default() })]]);
+    refused(&[vec![before, end(1)], vec![trim(5, Flushed { index: Index(4), next_offset: Offset(10), ..Flushed::default() })]]);
 }
 
 #[test]
 fn torn_commit_stays_discarded_after_rolling_to_the_next_file() {
-    let mut flushes = vec![vec![]; 15];
-    flushes[0] = vec![group(5, 5, 0, Settled { next_offset: Offset(5), ..Settled::default() }), end(1)];
-    let mut bytes = file(&flushes);
+    let mut commits = vec![vec![]; 15];
+    commits[0] = vec![group(5, 5, 0, Flushed { next_offset: Offset(5), ..Flushed::default() }), end(1)];
+    let mut bytes = file(&commits);
     let torn = 15 * BLOCK_BYTES;
     bytes[torn + SECTOR_BYTES..].fill(0);
     let sim = node_with(vec![bytes]);
@@ -175,7 +175,7 @@ fn torn_commit_stays_discarded_after_rolling_to_the_next_file() {
 
 /// Returns a node that lost power while writing the second file's checkpoint.
 fn cut_short(behind: &[Vec<Frame>], prepared: bool) -> Sim {
-    let group = group(5, 5, 0, Settled { next_offset: Offset(5), ..Settled::default() });
+    let group = group(5, 5, 0, Flushed { next_offset: Offset(5), ..Flushed::default() });
     let (first, last) = file_after((0, 0), FILE, &[vec![group.clone(), end(1)], vec![]]);
     let second = FileHeader { file_seq: 2, nonce: 8, ..FILE };
     let (second, _) = file_after(last, second, &[&[vec![group]], behind].concat());
@@ -217,7 +217,7 @@ fn a_file_without_a_checkpoint_between_others_is_refused() {
 #[test]
 fn corrupt_header_past_the_end_is_detected_immediately() {
     let mut bytes = file(&[vec![end(0)], vec![create()], vec![(FrameKind::GroupDrop, Vec::new())]]);
-    let block = |n: usize| FIRST_FLUSH as usize + n * BLOCK_BYTES;
+    let block = |n: usize| FIRST_COMMIT as usize + n * BLOCK_BYTES;
     // Zero the second commit and flip a bit in the header of the third.
     bytes[block(1)..block(2)].fill(0);
     bytes[block(2) + 8] ^= 1;

@@ -42,16 +42,16 @@ impl Script {
         self.apply(FrameKind::Entry, 1, index, &bytes)
     }
 
-    fn settled(&mut self, index: u64, next: u64) -> Result<(), FormatError> {
+    fn flushed(&mut self, index: u64, next: u64) -> Result<(), FormatError> {
         let mut payload = Vec::new();
-        Settled { index: Index(index), term: Term(1), next_offset: Offset(next), segment: None }.encode(&mut payload);
-        self.apply(FrameKind::Settled, 1, index, &payload)
+        Flushed { index: Index(index), term: Term(1), next_offset: Offset(next), segment: None }.encode(&mut payload);
+        self.apply(FrameKind::Flushed, 1, index, &payload)
     }
 
     fn trim(&mut self, start: u64, index: u64) -> Result<(), FormatError> {
         let mut payload = Vec::new();
         payload.put_u64_le(start);
-        Settled { index: Index(index), term: Term(1), next_offset: Offset(start), segment: None }.encode(&mut payload);
+        Flushed { index: Index(index), term: Term(1), next_offset: Offset(start), segment: None }.encode(&mut payload);
         self.apply(FrameKind::Trim, 1, 0, &payload)
     }
 }
@@ -62,10 +62,10 @@ fn unflushed_entries_are_restored_to_the_tail() {
     for i in 0..4 {
         script.entry(i + 1, i).expect("follows");
     }
-    script.settled(2, 2).expect("inside");
+    script.flushed(2, 2).expect("inside");
     let groups = script.replay.finish().expect("whole");
     let group = &groups[&GroupId(1)];
-    assert_eq!((group.tail.unsettled(), group.tail.first_offset()), (2, Some(Offset(2))));
+    assert_eq!((group.tail.unflushed(), group.tail.first_offset()), (2, Some(Offset(2))));
     assert_eq!((group.synced_offset, group.end_offset), (Offset(4), Offset(4)));
 }
 
@@ -75,7 +75,7 @@ fn inconsistent_frames_are_corruption() {
     script.entry(1, 0).expect("follows");
     assert!(script.entry(3, 1).is_err(), "a gap in indexes");
     assert!(script.entry(2, 2).is_err(), "a gap in offsets");
-    assert!(script.settled(2, 2).is_err(), "flushed past the end");
+    assert!(script.flushed(2, 2).is_err(), "flushed past the end");
     assert!(script.apply(FrameKind::GroupDrop, 9, 0, &[]).is_err(), "an unknown group");
     assert!(script.apply(FrameKind::Entry, 1, 2, b"no batch").is_err());
     let no_sequence = Producer { id: 7, epoch: 0, base_sequence: -1 };
@@ -101,7 +101,7 @@ fn trim_advances_the_flush_position() {
     }
     script.trim(2, 2).expect("inside");
     let groups = script.replay.finish().expect("whole");
-    assert_eq!((groups[&GroupId(1)].start_offset, groups[&GroupId(1)].tail.unsettled()), (Offset(2), 1));
+    assert_eq!((groups[&GroupId(1)].start_offset, groups[&GroupId(1)].tail.unflushed()), (Offset(2), 1));
 }
 
 #[test]
@@ -121,11 +121,11 @@ fn trim_within_a_batch_implies_it_is_committed() {
     // Only what is committed is trimmed.
     let mut trim = Vec::new();
     trim.put_u64_le(2);
-    Settled::default().encode(&mut trim);
+    Flushed::default().encode(&mut trim);
     script.apply(FrameKind::Trim, 2, 0, &trim).expect("inside");
     let groups = script.replay.finish().expect("whole");
     let group = &groups[&GroupId(2)];
-    assert_eq!((group.start_offset, group.lasting_offset(), group.lasting_index()), (Offset(2), Offset(3), Index(1)));
+    assert_eq!((group.start_offset, group.high_watermark(), group.durable_index()), (Offset(2), Offset(3), Index(1)));
 }
 
 #[test]

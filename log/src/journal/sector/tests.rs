@@ -16,7 +16,7 @@ fn bit_flip_is_corruption_or_harmless_but_never_torn() {
     for bit in 0..SECTOR_BYTES * 8 {
         let mut bytes = good.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let expected = if bit / 8 >= CONTENT_BYTES + 4 { State::Good } else { State::Rotten };
+        let expected = if bit / 8 >= CONTENT_BYTES + 4 { State::Good } else { State::Corrupt };
         assert_eq!(SEAL.check(8192, &bytes), expected, "bit {bit}");
     }
 }
@@ -57,21 +57,21 @@ fn sector_with_another_position_or_nonce_is_rejected() {
 fn overwrite_after_clearing_stamps_never_looks_corrupt() {
     for (seal, newer) in [(SEAL, Seal { stamp: 78, ..SEAL }), (SEAL.head(), Seal { stamp: 78, ..SEAL }.head())] {
         let old = sector(seal, 8192, 7);
-        let mut disarmed = old.clone();
-        disarm(&SEAL, &mut disarmed);
+        let mut cleared = old.clone();
+        clear_stamps(&SEAL, &mut cleared);
         let new = sector(newer, 8192, 6);
         for at in 0..=SECTOR_BYTES {
-            let torn = [&disarmed[..at], &old[at..]].concat();
+            let torn = [&cleared[..at], &old[at..]].concat();
             assert_eq!(seal.check(8192, &torn), State::Good, "cleared up to byte {at}");
-            let torn = [&new[..at], &disarmed[at..]].concat();
+            let torn = [&new[..at], &cleared[at..]].concat();
             let expected = if at == 0 { State::Good } else { State::Unwritten };
             assert_eq!(seal.check(8192, &torn), expected, "written over up to byte {at}");
-            assert_ne!(newer.check(8192, &torn), State::Rotten, "written over up to byte {at}");
+            assert_ne!(newer.check(8192, &torn), State::Corrupt, "written over up to byte {at}");
         }
     }
     let mut other = sector(Seal { stamp: 5, ..SEAL }, 8192, 7);
     let before = other.clone();
-    disarm(&SEAL, &mut other);
+    clear_stamps(&SEAL, &mut other);
     assert_eq!(other, before, "sectors of others are left alone");
 }
 
@@ -80,15 +80,15 @@ fn head_with_the_stamp_of_a_later_sector_is_corrupt() {
     let seal = |i| if i == 0 { SEAL.head() } else { SEAL };
     let mut block: Vec<u8> = (0..8).flat_map(|i| sector(seal(i), 4096 + i * 512, 3)).collect();
     block[5] ^= 1;
-    assert!(head_is_rotten(SEAL.nonce, 4096, &block));
-    assert!(!head_is_rotten(SEAL.nonce + 1, 4096, &block), "an earlier incarnation");
-    assert!(!head_is_rotten(SEAL.nonce, 8192, &block), "another place");
+    assert!(head_is_corrupt(SEAL.nonce, 4096, &block));
+    assert!(!head_is_corrupt(SEAL.nonce + 1, 4096, &block), "an earlier incarnation");
+    assert!(!head_is_corrupt(SEAL.nonce, 8192, &block), "another place");
     let middle: Vec<u8> = (0..8).flat_map(|i| sector(SEAL, 4096 + i * 512, 3)).collect();
-    assert!(!head_is_rotten(SEAL.nonce, 4096, &[&[0; 100], &middle[100..]].concat()), "the middle of an older commit");
+    assert!(!head_is_corrupt(SEAL.nonce, 4096, &[&[0; 100], &middle[100..]].concat()), "the middle of an older commit");
     block[..SECTOR_BYTES].fill(0);
-    assert!(!head_is_rotten(SEAL.nonce, 4096, &block), "the head was not written");
-    assert!(!head_is_rotten(SEAL.nonce, 4096, &[0; 4096]), "nothing was written");
-    assert!(!head_is_rotten(SEAL.nonce, 4096, &[]));
+    assert!(!head_is_corrupt(SEAL.nonce, 4096, &block), "the head was not written");
+    assert!(!head_is_corrupt(SEAL.nonce, 4096, &[0; 4096]), "nothing was written");
+    assert!(!head_is_corrupt(SEAL.nonce, 4096, &[]));
 }
 
 proptest! {
@@ -107,13 +107,13 @@ proptest! {
         copy_content(&flush, from..end.max(from), &mut out);
         prop_assert_eq!(&out, &content[from..end.max(from)]);
         if let Some(byte) = content.get(from) {
-            prop_assert_eq!(flush[place(from)], *byte);
+            prop_assert_eq!(flush[disk_offset(from)], *byte);
         }
     }
 
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..5000), start in 0usize..5000, len in 0usize..5000) {
-        let _ = head_is_rotten(1, 2, &bytes);
+        let _ = head_is_corrupt(1, 2, &bytes);
         copy_content(&bytes, start..start + len, &mut Vec::new());
     }
 }

@@ -40,7 +40,7 @@ proptest! {
             let position = file.len() as u64;
             let own = blocks(position, lens);
             let mut chunk = vec![7; lens.iter().sum::<u32>() as usize];
-            let least = (chunk.len() + FRONT_BYTES + LIST_TAIL_BYTES + own.len() * INDEX_ENTRY_BYTES).next_multiple_of(BLOCK_BYTES);
+            let least = (chunk.len() + PREFIX_BYTES + LIST_TAIL_BYTES + own.len() * INDEX_ENTRY_BYTES).next_multiple_of(BLOCK_BYTES);
             end_chunk(GROUP, position, &own, &last_blocks(&all), &mut chunk);
             prop_assert_eq!(chunk.len(), least);
             file.extend(chunk);
@@ -90,7 +90,7 @@ fn small_chunks_share_their_lists() {
     }
     assert_eq!(last.len(), BLOCK_BYTES);
     let list = read(GROUP, position, &last).expect("what we encoded");
-    assert_eq!(list.len(), (BLOCK_BYTES - 1000 - FRONT_BYTES - LIST_TAIL_BYTES) / INDEX_ENTRY_BYTES);
+    assert_eq!(list.len(), (BLOCK_BYTES - 1000 - PREFIX_BYTES - LIST_TAIL_BYTES) / INDEX_ENTRY_BYTES);
 }
 
 /// An inconsistent list is rejected even if its checksums match.

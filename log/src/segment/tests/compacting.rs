@@ -225,7 +225,7 @@ fn compaction_preserves_terms() {
         let (group, mark) = segments(&rt, runs).await;
         compact(&group, mark, 5_000, 100).await;
         let name = group.sealed()[0].name;
-        let opened = group.handles().sealed(group.key(name), || group.dir().join(name.to_string())).await.expect("open");
+        let opened = group.cache().sealed(group.key(name), || group.dir().join(name.to_string())).await.expect("open");
         assert!(!opened.index.is_empty() && opened.index.iter().all(|b| b.term == Term(3)));
     });
 }
@@ -267,7 +267,7 @@ fn compacting_facts(name: SegmentName, next: u64, max_timestamp: i64) -> group::
 /// With concurrent flushes, trims and compaction in any order, the log stays complete from its start offset.
 #[test]
 fn appends_and_trims_run_concurrently_with_compaction() {
-    let (mut compacted, mut given_up) = (0, 0);
+    let (mut compacted, mut interrupted) = (0, 0);
     for seed in 0..200_u64 {
         let (done, trimmed) = Sim::new(seed)
             .block_on(NODE, move |rt| async move {
@@ -311,9 +311,9 @@ fn appends_and_trims_run_concurrently_with_compaction() {
             })
             .expect("the simulation ends well");
         compacted += u32::from(done.segments > 0);
-        given_up += u32::from(done.overtaken && trimmed > 0);
+        interrupted += u32::from(done.interrupted && trimmed > 0);
     }
-    assert!(compacted > 20 && given_up > 20, "{compacted} compactions did something, {given_up} were interrupted");
+    assert!(compacted > 20 && interrupted > 20, "{compacted} compactions did something, {interrupted} were interrupted");
 }
 
 proptest! {

@@ -12,7 +12,7 @@ enum Step {
         records: u8,
         value: u16,
         codec: u8,
-        noted: bool,
+        journaled: bool,
     },
     Restart,
     /// Trims this fraction of the log, in 255ths.
@@ -33,7 +33,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (1..8_u8, 1..6_u8, 0..6000_u16, 0..5_u8, prop::bool::weighted(0.8))
-            .prop_map(|(batches, records, value, codec, noted)| Step::Append { batches, records, value, codec, noted }),
+            .prop_map(|(batches, records, value, codec, noted)| Step::Append { batches, records, value, codec, journaled: noted }),
         1 => Just(Step::Restart),
         1 => any::<u8>().prop_map(Step::Trim),
         1 => (1..20_u8).prop_map(|keys_max| Step::Compact { keys_max }),
@@ -89,7 +89,7 @@ impl World {
         Entry { index: Index(self.last_index), term: Term(1 + n / 100), kind: EntryKind::Batch, base_offset: Offset(n), payload }
     }
 
-    async fn append(&mut self, batches: u8, each: u8, value: u16, codec: u8, noted: bool) {
+    async fn append(&mut self, batches: u8, each: u8, value: u16, codec: u8, journaled: bool) {
         let mut run = Vec::new();
         let before = (self.log.clone(), self.end, self.last_index);
         for _ in 0..batches {
@@ -98,7 +98,7 @@ impl World {
             self.end += u64::from(each);
         }
         let mark = self.group.append(run, Offset(self.end), &group_config(), 1, NOW_MS).await.expect("append");
-        if noted {
+        if journaled {
             self.mark = Some(mark);
         } else {
             // Crash before the journal records the append, so the restart discards it.
@@ -108,7 +108,7 @@ impl World {
     }
 
     async fn restart(&mut self) {
-        let handles = Rc::new(Handles::new(self.rt.clone(), trash(&self.rt), 3, 1 << 18));
+        let handles = Rc::new(SegmentCache::new(self.rt.clone(), trash(&self.rt), 3, 1 << 18));
         let dir = PathBuf::from("/groups/7");
         self.group = GroupSegments::open(handles, dir, GROUP, self.mark, Index(self.last_index), Offset(self.start)).await.expect("opens");
     }
@@ -172,7 +172,7 @@ impl World {
 
     async fn take(&mut self, step: Step) {
         match step {
-            Step::Append { batches, records, value, codec, noted } => self.append(batches, records, value, codec, noted).await,
+            Step::Append { batches, records, value, codec, journaled } => self.append(batches, records, value, codec, journaled).await,
             Step::Restart => self.restart().await,
             Step::Trim(to) => self.trim(to).await,
             Step::Compact { keys_max } => self.compact(keys_max).await,
@@ -185,7 +185,7 @@ impl World {
     fn check(&self) {
         let sealed = self.group.sealed();
         assert!(sealed.windows(2).all(|w| w[0].next_offset == w[1].name.base_offset), "segments without a hole: {sealed:?}");
-        let (open, bytes) = self.group.handles().used();
+        let (open, bytes) = self.group.cache().used();
         assert!(open <= 4 && bytes <= 1 << 20);
     }
 }

@@ -28,7 +28,7 @@ fn sequential_scan_uses_readahead_and_misses_nothing() {
             rt.create_dir_all("/groups".as_ref()).await.expect("create");
             rt.sync_dir("/".as_ref()).await.expect("sync");
             let cache = 8 << 20;
-            let handles = Rc::new(Handles::new(rt.clone(), trash(&rt), 4, cache));
+            let handles = Rc::new(SegmentCache::new(rt.clone(), trash(&rt), 4, cache));
             let group = GroupSegments::new(handles, PathBuf::from("/groups/7"), GROUP);
             let mut mark = None;
             for run in 0..10 {
@@ -41,12 +41,12 @@ fn sequential_scan_uses_readahead_and_misses_nothing() {
                 assert_eq!(offsets(&out), (at.0..out.next.0).collect::<Vec<_>>());
                 assert!(out.next > at);
                 at = out.next;
-                let (open, bytes) = group.handles().used();
+                let (open, bytes) = group.cache().used();
                 assert!(open <= 4 && bytes <= cache);
-                most = most.max(group.handles().ahead_bytes());
+                most = most.max(group.cache().readahead_bytes());
             }
             assert!(most > 0, "nothing was read ahead in reads of {bytes_max} bytes");
-            assert_eq!(group.handles().ahead_bytes(), 0, "what was read ahead was fetched");
+            assert_eq!(group.cache().readahead_bytes(), 0, "what was read ahead was fetched");
         });
     }
 }
@@ -57,12 +57,12 @@ fn random_reads_do_not_trigger_readahead() {
     on_sim(|rt| async move {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
-        let group = GroupSegments::new(Rc::new(Handles::new(rt.clone(), trash(&rt), 4, 8 << 20)), PathBuf::from("/groups/7"), GROUP);
+        let group = GroupSegments::new(Rc::new(SegmentCache::new(rt.clone(), trash(&rt), 4, 8 << 20)), PathBuf::from("/groups/7"), GROUP);
         group.append(noise(0, 600), Offset(600), &wide(), 0, 10_000).await.expect("append");
         for from in [500, 300, 100, 400, 200] {
             let out = group.read(Offset(from), ReadLimits { bytes_max: 1, end: Offset(600) }).await.expect("read");
             assert_eq!(offsets(&out), [from]);
-            assert_eq!(group.handles().ahead_bytes(), 0);
+            assert_eq!(group.cache().readahead_bytes(), 0);
         }
     });
 }
@@ -73,13 +73,13 @@ fn many_groups_share_few_files() {
     on_sim(|rt| async move {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
-        let handles = Rc::new(Handles::new(rt.clone(), trash(&rt), 5, 64 * 1024));
+        let handles = Rc::new(SegmentCache::new(rt.clone(), trash(&rt), 5, 64 * 1024));
         let groups: Vec<_> =
             (0..60).map(|n| GroupSegments::new(handles.clone(), PathBuf::from(format!("/groups/{n}")), GroupId(n))).collect();
         for run in 0..3 {
             for group in &groups {
                 group
-                    .append(some(run * 10, 10, 100), Offset(run * 10 + 10), &GroupConfig { segment_bytes: 1, ..small() }, 1, 10_000)
+                    .append(make_entries(run * 10, 10, 100), Offset(run * 10 + 10), &GroupConfig { segment_bytes: 1, ..small() }, 1, 10_000)
                     .await
                     .expect("append");
                 assert!(handles.used().0 <= 5);
@@ -97,7 +97,7 @@ fn many_groups_share_few_files() {
 /// A block made inconsistent by a bug or tampering is reported even if its checksum matches.
 #[test]
 fn inconsistent_blocks_are_rejected() {
-    let entries = some(0, 4, 50);
+    let entries = make_entries(0, 4, 50);
     let chunk = encode_chunk(&entries, Offset(4), ChunkOptions { group: GROUP, position: 4096, level: 0 }, &[]);
     let (header, data) = format::check_block(GROUP, 4096, &chunk.bytes).expect("sound");
     let raw = Bytes::copy_from_slice(data);
@@ -127,12 +127,12 @@ fn every_byte_is_guarded() {
             rt.create_dir_all("/groups".as_ref()).await.expect("create");
             rt.sync_dir("/".as_ref()).await.expect("sync");
             let group = fresh(&rt);
-            group.append(some(0, 3, 40), Offset(3), &config, 0, 10_000).await.expect("append");
-            group.append(some(3, 3, 40), Offset(6), &config, 0, 10_000).await.expect("append")
+            group.append(make_entries(0, 3, 40), Offset(3), &config, 0, 10_000).await.expect("append");
+            group.append(make_entries(3, 3, 40), Offset(6), &config, 0, 10_000).await.expect("append")
         })
         .expect("the simulation ends well");
     let disk = sim.node(NODE).disk();
-    let (mut told, mut silent) = (0, 0);
+    let (mut reported, mut silent) = (0, 0);
     for (path, len) in disk.files() {
         let counts = if path.to_string_lossy().contains(&mark.name.to_string()) { mark.position } else { len };
         for position in 0..counts {
@@ -150,7 +150,7 @@ fn every_byte_is_guarded() {
                 Err(LogError::Corrupt { file, position: at, len, .. }) => {
                     assert_eq!(file, path);
                     assert!(at <= position && position < at + len.max(1), "byte {position} is reported as {at}+{len}");
-                    told += 1;
+                    reported += 1;
                 }
                 Err(other) => panic!("{other}"),
             }
@@ -159,9 +159,9 @@ fn every_byte_is_guarded() {
     // Checksums cover two 48-byte headers, two blocks, the 4 KiB footer and the active segment's list. The rest is padding and the sealed segment's list, which the footer supersedes.
     let block = |base| {
         let options = ChunkOptions { group: GROUP, position: 4096, level: 0 };
-        encode_chunk(&some(base, 3, 40), Offset(base + 3), options, &[]).index[0].len
+        encode_chunk(&make_entries(base, 3, 40), Offset(base + 3), options, &[]).index[0].len
     };
-    assert_eq!(told, 2 * 48 + block(0) + block(3) + 4096 + (4096 - block(3)), "{silent} bytes were taken for padding");
+    assert_eq!(reported, 2 * 48 + block(0) + block(3) + 4096 + (4096 - block(3)), "{silent} bytes were taken for padding");
 }
 
 /// A verified group is fully readable, including the gaps between blocks. Regression from the cluster simulator (seed 44864).
@@ -176,7 +176,7 @@ fn verified_segments_are_readable() {
             let mut mark = None;
             // In some chunks the list does not fit after the block and takes another 4 KiB.
             for run in 0..10 {
-                let entries = some(run * 3, 3, 1200 + 10 * run as usize);
+                let entries = make_entries(run * 3, 3, 1200 + 10 * run as usize);
                 mark = Some(group.append(entries, Offset(run * 3 + 3), &config, 0, 10_000).await.expect("append"));
             }
             assert_eq!(group.sealed().len(), 1, "one is sealed, and one grows");
@@ -190,7 +190,7 @@ fn verified_segments_are_readable() {
         let counts = if path.to_string_lossy().contains(&mark.name.to_string()) { mark.position } else { len };
         for position in (0..counts).step_by(512) {
             let (sim, mark) = filled();
-            sim.node(NODE).disk().spoil(&path, position).expect("it is there");
+            sim.node(NODE).disk().mark_bad_sector(&path, position).expect("it is there");
             let outcome = sim.block_on(NODE, move |rt| async move {
                 let Ok(group) = reopen(&rt, mark, 0).await else { return (false, false) };
                 (group.verify().await.is_ok(), group.read(Offset(0), ALL).await.is_ok())
@@ -215,10 +215,10 @@ fn active_segment_is_opened_without_reading_its_blocks() {
             let group = fresh(&rt);
             let mut mark = None;
             for run in 0..runs {
-                let entries = some(run * 6, 6, 100_000);
+                let entries = make_entries(run * 6, 6, 100_000);
                 mark = Some(group.append(entries, Offset(run * 6 + 6), &GroupConfig::default(), 0, 10_000).await.expect("append"));
             }
-            let blocks = group.growing().await.expect("open").expect("it grows").index;
+            let blocks = group.open_active().await.expect("open").expect("it grows").index;
             (mark.expect("some runs"), blocks.to_vec())
         })
         .expect("the simulation ends well");
@@ -228,7 +228,7 @@ fn active_segment_is_opened_without_reading_its_blocks() {
     let found = sim
         .block_on(NODE, move |rt| async move {
             let group = reopen(&rt, mark, 0).await.expect("opens");
-            group.growing().await.expect("open").expect("it grows").index.to_vec()
+            group.open_active().await.expect("open").expect("it grows").index.to_vec()
         })
         .expect("the simulation ends well");
     assert_eq!(found, blocks);

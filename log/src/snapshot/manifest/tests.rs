@@ -7,7 +7,7 @@ fn file(base: u64, generation: u32, blocks: u64) -> SnapshotFile {
     SnapshotFile { name: SegmentName { base_offset: Offset(base), generation }, bytes: 4096 * blocks }
 }
 
-fn some() -> Manifest {
+fn sample() -> Manifest {
     let mut terms = Terms::default();
     terms.push(Index(3), Term(2));
     terms.push(Index(40), Term(7));
@@ -31,20 +31,20 @@ fn some() -> Manifest {
 }
 
 fn refused(change: impl FnOnce(&mut Manifest)) -> bool {
-    let mut manifest = some();
+    let mut manifest = sample();
     change(&mut manifest);
     Manifest::decode(&manifest.encode()).is_err()
 }
 
 #[test]
 fn manifest_round_trips() {
-    let manifest = some();
+    let manifest = sample();
     let bytes = manifest.encode();
     assert_eq!(Manifest::decode(&bytes), Ok(manifest.clone()));
     for cut in 0..bytes.len() {
         assert!(Manifest::decode(&bytes[..cut]).is_err(), "{cut} bytes");
     }
-    let mark = manifest.settled().segment.expect("it has segments");
+    let mark = manifest.flushed().segment.expect("it has segments");
     assert_eq!((mark.base_offset, mark.position, manifest.bytes()), (Offset(22), 8192, 14 * 4096));
     assert!(Manifest::decode(&[&bytes[..], &[0]].concat()).is_err(), "a byte more");
     let trimmed = Manifest { start_offset: Offset(30), files: Vec::new(), ..manifest };
@@ -64,7 +64,7 @@ fn invalid_manifest_is_rejected() {
 proptest! {
     #[test]
     fn bit_flip_is_rejected_or_round_trips(at in 0..400_usize, bit in 0..8_u32) {
-        let mut bytes = some().encode().to_vec();
+        let mut bytes = sample().encode().to_vec();
         let at = at % bytes.len();
         bytes[at] ^= 1 << bit;
         if let Ok(read) = Manifest::decode(&bytes) {

@@ -6,7 +6,7 @@ use millpond_runtime::{
 };
 use proptest::prelude::*;
 
-const IDENTITY: Identity = Identity { cluster_id: 0x0123_4567_89ab_cdef, node_id: 1, homes: 3 };
+const IDENTITY: Identity = Identity { cluster_id: 0x0123_4567_89ab_cdef, node_id: 1, log_dirs: 3 };
 
 fn file() -> PathBuf {
     config().data.join(NAME)
@@ -59,7 +59,7 @@ fn an_identity_is_decided_once() {
     for_seeds(20, |seed| {
         let sim = Sim::new(seed);
         let first = established(&sim, 2).expect("a first start");
-        assert_eq!((first.node_id, first.homes), (1, 2));
+        assert_eq!((first.node_id, first.log_dirs), (1, 2));
         assert_ne!(first.cluster_id, 0);
         assert_eq!(established(&sim, 2).expect("a second start"), first);
         assert_ne!(established(&Sim::new(seed + 1_000), 2).expect("another node"), first);
@@ -71,18 +71,18 @@ fn an_identity_is_decided_once() {
 fn first_start_survives_a_power_cut() {
     for_seeds(200, |seed| {
         let sim = Sim::new(seed);
-        let told = std::rc::Rc::new(std::cell::Cell::new(None));
-        let tell = std::rc::Rc::clone(&told);
+        let reported = std::rc::Rc::new(std::cell::Cell::new(None));
+        let slot = std::rc::Rc::clone(&reported);
         sim.node(NODE).start(millpond_runtime::CoreId(0), |rt| async move {
             let core = core(rt).await.expect("a first start");
-            tell.set(Some(core.identity));
+            slot.set(Some(core.identity));
         });
         // Some seeds run to completion, so that the reported identity is compared with the recovered one.
         let within = std::time::Duration::from_micros(seed * seed * 2);
         let _ = sim.run_for(within);
         power_cut(&sim);
         let found = established(&sim, 1).expect("a second start");
-        assert!(told.get().is_none_or(|told| told == found), "the node serves under an identity that is lost");
+        assert!(reported.get().is_none_or(|reported| reported == found), "the node serves under an identity that is lost");
         power_cut(&sim);
     });
 }
@@ -95,7 +95,7 @@ fn log_dirs_are_added_but_never_removed() {
     // The data directory's own entry is normally synced with the first log directory.
     let synced = sim.block_on(NODE, |rt| async move { rt.sync_dir(Path::new("/")).await });
     synced.expect("the simulation completes").expect("synced");
-    assert_eq!(grown, Identity { homes: 5, ..first });
+    assert_eq!(grown, Identity { log_dirs: 5, ..first });
     power_cut(&sim);
     assert_eq!(established(&sim, 1).expect("on fewer cores"), grown);
 }
@@ -114,7 +114,7 @@ fn records_without_an_identity_are_refused() {
 #[test]
 fn the_records_of_another_node_are_refused() {
     for (what, foreign) in
-        [("cluster", Identity { cluster_id: 77, node_id: 1, homes: 1 }), ("node", Identity { cluster_id: 0, node_id: 2, homes: 1 })]
+        [("cluster", Identity { cluster_id: 77, node_id: 1, log_dirs: 1 }), ("node", Identity { cluster_id: 0, node_id: 2, log_dirs: 1 })]
     {
         let sim = Sim::new(1);
         let start = || sim.block_on(NODE, |rt| async move { core(rt).await.map(|core| core.identity) }).expect("the simulation completes");
@@ -128,7 +128,7 @@ fn the_records_of_another_node_are_refused() {
         put(&sim, encode(Identity { cluster_id, ..foreign }));
         let failed = start().expect_err("the records are of another one");
         assert_eq!(failed.doing, "cannot open /data/core-00");
-        assert!(failed.why.ends_with(&format!("is not ours: it says {what} {was}, expected {is}")), "{}", failed.why);
+        assert!(failed.why.ends_with(&format!("has an unexpected owner or format: header has {what} {was}, expected {is}")), "{}", failed.why);
         assert_eq!(failed.advice, "check that the data directory belongs to this node and this version of millpond");
         // The node starts again once its own file is restored.
         put(&sim, encode(ours));
@@ -152,9 +152,9 @@ fn corrupt_identity_is_reported_and_not_modified() {
     let mut later = good.clone();
     later[8] = 2;
     assert_eq!(why(sealed(later)), "it has version 2, this is version 1");
-    let homes = |homes: u16| encode(Identity { homes, ..IDENTITY });
-    assert_eq!(why(homes(0)), "invalid number of log directories: 0");
-    assert_eq!(why(homes(HOMES_MAX + 1)), "invalid number of log directories: 1025");
+    let log_dirs = |log_dirs: u16| encode(Identity { log_dirs, ..IDENTITY });
+    assert_eq!(why(log_dirs(0)), "invalid number of log directories: 0");
+    assert_eq!(why(log_dirs(LOG_DIRS_MAX + 1)), "invalid number of log directories: 1025");
     assert_ne!(why(Vec::new()), "", "an empty file");
 }
 
@@ -162,7 +162,7 @@ fn corrupt_identity_is_reported_and_not_modified() {
 fn leftover_temp_file_is_ignored() {
     let sim = Sim::new(1);
     let ours = established(&sim, 1).expect("a first start");
-    let half = sim.block_on(NODE, |rt| async move { rt.open(&config().data.join(block::name_new(NAME)), Open::Create).await.map(drop) });
+    let half = sim.block_on(NODE, |rt| async move { rt.open(&config().data.join(atomic_file::temp_name(NAME)), Open::Create).await.map(drop) });
     half.expect("the simulation completes").expect("made");
     assert_eq!(established(&sim, 1).expect("a second start"), ours);
     assert_eq!(established(&sim, 2).expect("the file is rewritten").cluster_id, ours.cluster_id);
@@ -170,10 +170,10 @@ fn leftover_temp_file_is_ignored() {
 
 proptest! {
     #[test]
-    fn identity_round_trips(cluster_id: u64, node_id: u64, homes in 1..=HOMES_MAX) {
-        let identity = Identity { cluster_id, node_id, homes };
+    fn identity_round_trips(cluster_id: u64, node_id: u64, homes in 1..=LOG_DIRS_MAX) {
+        let identity = Identity { cluster_id, node_id, log_dirs: homes };
         let bytes = encode(identity);
-        prop_assert!(bytes.len() == BLOCK_BYTES && is_it(&bytes));
+        prop_assert!(bytes.len() == BLOCK_BYTES && has_magic(&bytes));
         prop_assert_eq!(decode(&bytes), Ok(identity));
     }
 

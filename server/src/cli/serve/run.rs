@@ -10,14 +10,14 @@ use crate::{
     },
     log_queue::{Flusher, LogQueue},
     node::NodeConfig,
-    security::{self, Strangers},
+    security::{self, FakeCredentials},
     serve::{self, ServeConfig},
 };
 use millpond_log::LogConfig;
 use millpond_raft::RaftConfig;
 use millpond_runtime::{
     halt,
-    placement::{Placement, Wanted},
+    placement::{Placement, CoreSelection},
     probe::{self, Status},
     sys,
     tls::Tls,
@@ -32,7 +32,7 @@ const CONNECTIONS_PER_CORE_MAX: usize = 100_000;
 /// Maximum wait at exit for queued log lines to be written.
 const FLUSH_LOG_WITHIN: Duration = Duration::from_secs(1);
 /// Interval at which the TLS files are checked for changes.
-const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum clock rate difference between nodes that leader leases tolerate, in percent.
 const LEASE_DRIFT_PERCENT: u8 = 10;
 /// Minimum memory limit. The server cannot stay within a smaller one.
@@ -74,10 +74,10 @@ impl Settings {
         };
         let data = config.node.data.display().to_string();
         if let Some(tls) = config.tls.clone() {
-            let asked = signal(SignalKind::hangup()).map_err(failed)?;
-            tokio::spawn(renew(tls, asked));
+            let hangup = signal(SignalKind::hangup()).map_err(failed)?;
+            tokio::spawn(reload_tls(tls, hangup));
         }
-        let told = serve::run(config, stop, |ready| {
+        let serving = serve::run(config, stop, |ready| {
             let http = ready.http.map_or_else(String::new, |at| format!(", HTTP on {at}"));
             let cores = ready.cores.len();
             let text =
@@ -85,7 +85,7 @@ impl Settings {
             // Keep serving even if standard output is closed.
             let _ = out.either(ready, text).and_then(|()| out.flush());
         });
-        told.await.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
+        serving.await.map_err(|failed| Fail::new(format!("{}: {}", failed.doing, failed.why), failed.advice))?;
         tracing::info!("stopped");
         Ok(())
     }
@@ -113,9 +113,9 @@ impl Settings {
 
     async fn config(self) -> Result<ServeConfig> {
         let cpus = self.cpus()?;
-        let join = self.find_cluster().await?;
+        let join = self.resolve_join().await?;
         let ip = match (&self.advertise, self.listen.ip()) {
-            (Some(host), ip) if ip.is_unspecified() => find(&format!("{host}:0"), "--advertise").await?[0].ip(),
+            (Some(host), ip) if ip.is_unspecified() => resolve(&format!("{host}:0"), "--advertise").await?[0].ip(),
             (None, ip) if ip.is_unspecified() && !join.is_empty() => {
                 return Err(Fail::usage(
                     format!("other nodes cannot reach this node at {ip}"),
@@ -149,7 +149,7 @@ impl Settings {
             ip,
             tls: tls.is_some(),
             authenticate: self.authenticate,
-            strangers: Strangers::new(&security::random()),
+            fake_credentials: FakeCredentials::new(&security::random()),
             rack: self.rack,
             join,
             replace: self.replace,
@@ -167,10 +167,10 @@ impl Settings {
     /// Resolves the `--join` addresses.
     ///
     /// A node that has already joined must start even if none resolves: names of stopped nodes may not resolve, as with containers.
-    async fn find_cluster(&self) -> Result<Vec<SocketAddr>> {
+    async fn resolve_join(&self) -> Result<Vec<SocketAddr>> {
         let (mut found, mut failed) = (Vec::new(), None);
         for server in &self.join {
-            match find(server, "--join").await {
+            match resolve(server, "--join").await {
                 Ok(addresses) => found.extend(addresses),
                 Err(fail) => {
                     tracing::warn!("--join: {}", fail.message);
@@ -187,9 +187,9 @@ impl Settings {
     /// The CPU of each core.
     fn cpus(&self) -> Result<Vec<Option<usize>>> {
         let wanted = match &self.cores {
-            CoreChoice::All => Wanted::All,
-            CoreChoice::Count(count) => Wanted::Count(*count),
-            CoreChoice::Cpus(cpus) => Wanted::Cpus(cpus.clone()),
+            CoreChoice::All => CoreSelection::All,
+            CoreChoice::Count(count) => CoreSelection::Count(*count),
+            CoreChoice::Cpus(cpus) => CoreSelection::Cpus(cpus.clone()),
         };
         let plan = Placement::plan(&Topology::read(), wanted, self.pin);
         Ok(plan.map_err(|e| Fail::usage(e.to_string(), e.advice()))?.cpus())
@@ -197,10 +197,10 @@ impl Settings {
 }
 
 /// Reloads the TLS files periodically and on SIGHUP, so that certificates can be renewed without a restart.
-async fn renew(tls: Tls, mut asked: Signal) {
+async fn reload_tls(tls: Tls, mut hangup: Signal) {
     loop {
-        tokio::select! { _ = asked.recv() => {}, () = tokio::time::sleep(CERTIFICATES_EVERY) => {} }
-        match tls.read_again() {
+        tokio::select! { _ = hangup.recv() => {}, () = tokio::time::sleep(TLS_RELOAD_INTERVAL) => {} }
+        match tls.reload() {
             Ok(true) => tracing::info!("TLS files reloaded; new connections use them"),
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, "reloading the TLS files failed; keeping the previous configuration"),
@@ -209,7 +209,7 @@ async fn renew(tls: Tls, mut asked: Signal) {
 }
 
 /// Resolves `host:port` to at least one address.
-async fn find(server: &str, option: &str) -> Result<Vec<SocketAddr>> {
+async fn resolve(server: &str, option: &str) -> Result<Vec<SocketAddr>> {
     let advice = || format!("give {option} a resolvable host, and with --join its port, such as node1.example.org:7400");
     let found = tokio::net::lookup_host(server).await.map_err(|e| Fail::new(format!("cannot resolve `{server}`: {e}"), advice()))?;
     let found: Vec<SocketAddr> = found.collect();

@@ -54,7 +54,7 @@ fn offset_and_transactional_id_retention_defaults_to_a_week() {
 
 #[test]
 fn config_file_errors_name_the_problem() {
-    for (text, says) in [
+    for (text, expected) in [
         ("offsets-retention-minutes = 0", "nonzero"),
         ("dta = 'x'", "unknown field `dta`"),
         ("cores = 'many'", "number of cores"),
@@ -66,7 +66,7 @@ fn config_file_errors_name_the_problem() {
     ] {
         let fail = with_file(&[], text).expect_err(text);
         assert_eq!(fail.exit, super::super::fail::Exit::Usage);
-        assert!(fail.message.contains(says), "{}", fail.message);
+        assert!(fail.message.contains(expected), "{}", fail.message);
     }
     let missing = line(&["--config", "/does/not/exist"]).settings().expect_err("no such file");
     assert!(missing.message.contains("/does/not/exist"), "{}", missing.message);
@@ -96,9 +96,9 @@ fn cores_are_a_number_or_a_list() {
 #[test]
 fn authorization_is_opt_in() {
     assert_eq!(line(&[]).settings().expect("fine").security, Security::default());
-    let said = line(&["--authorize", "--super-user", "ann", "--super-user", "CN=bob,O=x;eve"]).settings().expect("fine").security;
-    assert!(said.authorize);
-    assert_eq!(said.super_users, ["User:ann", "User:CN=bob,O=x", "User:eve"]);
+    let from_args = line(&["--authorize", "--super-user", "ann", "--super-user", "CN=bob,O=x;eve"]).settings().expect("fine").security;
+    assert!(from_args.authorize);
+    assert_eq!(from_args.super_users, ["User:ann", "User:CN=bob,O=x", "User:eve"]);
     let from_file = with_file(&[], "authorize = true\nsuper-user = ['ann']").expect("fine").security;
     assert_eq!(from_file, Security { authorize: true, super_users: vec!["User:ann".into()], ..Security::default() });
 }

@@ -1,8 +1,8 @@
 //! Admission of members to a classic group, and the decision whether a join triggers a rebalance.
 
 use super::{
-    asked::{Join, Joined, Refused},
-    group::{FIRST_WAIT_MS, First, Group, Phase, unknown},
+    requests::{Join, Joined, Refused},
+    group::{INITIAL_DELAY_MS, InitialDelay, Group, Phase, unknown},
     member::Member,
 };
 
@@ -18,26 +18,26 @@ pub(super) enum Admitted {
 
 impl Group {
     pub(super) fn admit(&mut self, now_ms: u64, join: &Join, new_id: String) -> Result<Admitted, Refused> {
-        if !self.suits(join) {
-            return Err(Refused::Inconsistent { is: self.protocol_type.clone() });
+        if !self.is_compatible(join) {
+            return Err(Refused::Inconsistent { protocol_type: self.protocol_type.clone() });
         }
         if join.member.is_empty() {
             if let Some(old) = join.instance.as_ref().and_then(|instance| self.instances.get(instance)).cloned() {
-                return Ok(self.come_back(now_ms, &old, new_id, join));
+                return Ok(self.replace_static_member(now_ms, &old, new_id, join));
             }
-            if join.named_first && join.instance.is_none() {
+            if join.requires_member_id && join.instance.is_none() {
                 let until_ms = now_ms.saturating_add(u64::from(join.session_timeout_ms));
-                self.given.insert(new_id.clone(), until_ms);
-                return Err(Refused::NameGiven { member: new_id });
+                self.pending_members.insert(new_id.clone(), until_ms);
+                return Err(Refused::MemberIdRequired { member: new_id });
             }
             return Ok(self.add(now_ms, new_id, join));
         }
-        if self.given.remove(&join.member).is_some() {
+        if self.pending_members.remove(&join.member).is_some() {
             return Ok(self.add(now_ms, join.member.clone(), join));
         }
-        let id = self.named(&join.member, join.instance.as_deref())?;
+        let id = self.resolve_member_id(&join.member, join.instance.as_deref())?;
         let member = self.members.get_mut(&id).ok_or_else(|| unknown(&join.member))?;
-        member.alive(now_ms);
+        member.extend_session(now_ms);
         let same = member.protocols == join.protocols;
         match self.phase {
             Phase::Empty => return Err(unknown(&join.member)),
@@ -53,18 +53,18 @@ impl Group {
     }
 
     /// Returns whether the joining member shares the protocol type and at least one protocol with all other members.
-    fn suits(&self, join: &Join) -> bool {
+    fn is_compatible(&self, join: &Join) -> bool {
         let itself = join.instance.as_ref().and_then(|instance| self.instances.get(instance)).unwrap_or(&join.member);
         let mut others = self.members.iter().filter(|(id, _)| *id != itself).map(|(_, member)| member).peekable();
         let kind = others.peek().is_none() || self.protocol_type == join.protocol_type;
         let others: Vec<&Member> = others.collect();
-        let common = join.protocols.iter().any(|p| others.iter().all(|member| member.can(&p.name)));
+        let common = join.protocols.iter().any(|p| others.iter().all(|member| member.supports(&p.name)));
         kind && common && !join.protocol_type.is_empty()
     }
 
     fn add(&mut self, now_ms: u64, id: String, join: &Join) -> Admitted {
         let mut member = Member::new(join);
-        member.alive(now_ms);
+        member.extend_session(now_ms);
         if self.members.is_empty() {
             self.protocol_type.clone_from(&join.protocol_type);
             self.leader.clone_from(&id);
@@ -75,9 +75,9 @@ impl Group {
         self.members.insert(id.clone(), member);
         match &mut self.phase {
             Phase::Empty => {
-                let left_ms = u64::from(join.rebalance_timeout_ms).saturating_sub(FIRST_WAIT_MS);
-                let first = Some(First { left_ms, grown: false });
-                self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(FIRST_WAIT_MS), first };
+                let left_ms = u64::from(join.rebalance_timeout_ms).saturating_sub(INITIAL_DELAY_MS);
+                let first = Some(InitialDelay { left_ms, grown: false });
+                self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(INITIAL_DELAY_MS), first };
             }
             Phase::Preparing { first, .. } => first.iter_mut().for_each(|first| first.grown = true),
             Phase::Completing { .. } | Phase::Stable => self.prepare(now_ms),
@@ -86,12 +86,12 @@ impl Group {
     }
 
     /// Replaces a static member with a new process that has the same instance id (KIP-345).
-    fn come_back(&mut self, now_ms: u64, old: &str, id: String, join: &Join) -> Admitted {
+    fn replace_static_member(&mut self, now_ms: u64, old: &str, id: String, join: &Join) -> Admitted {
         let mut member = self.members.remove(old).expect("instance ids map to existing members");
         let instance = join.instance.clone().unwrap_or_default();
         member.refuse(&Refused::Fenced { instance: instance.clone() });
         member.update(join);
-        member.alive(now_ms);
+        member.extend_session(now_ms);
         self.instances.insert(instance, id.clone());
         self.members.insert(id.clone(), member);
         let led = self.leader == old;
@@ -102,7 +102,7 @@ impl Group {
             self.protocol_type.clone_from(&join.protocol_type);
         }
         match self.phase {
-            Phase::Stable if self.choose() == self.protocol => {
+            Phase::Stable if self.select_protocol() == self.protocol => {
                 let mut joined = self.joined(&id);
                 joined.skip_assignment = led && join.may_skip;
                 if led && !join.may_skip {

@@ -13,8 +13,8 @@
 
 use super::{
     admission::Admitted,
-    asked::{Described, Join, Joined, Leaver, Refused, Speaker, Sync, Synced},
-    member::{Member, answer},
+    requests::{Described, Join, Joined, LeavingMember, Refused, MemberRef, Sync, Synced},
+    member::{Member, respond},
     stored::{StoredGroup, StoredMember},
 };
 use crate::kafka::wire::consumer;
@@ -24,21 +24,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot::{Receiver, channel};
 
 /// Time that a previously empty group waits for more members before its first generation, in ms. The delay repeats if a member joined during it.
-pub const FIRST_WAIT_MS: u64 = 500;
+pub const INITIAL_DELAY_MS: u64 = 500;
 
 /// Placeholder deadline of a rebalance restored from the log, replaced at the next tick.
-const NOT_YET_KNOWN: u64 = u64::MAX;
+const DEADLINE_UNSET: u64 = u64::MAX;
 
 /// Protocol type of groups that assign partitions.
 const CONSUMER: &str = "consumer";
 
 /// A request in progress: state to persist as one batch before awaiting the response.
 #[must_use = "a generation takes effect only once it is persisted"]
-pub(super) struct Begun<T> {
+pub(super) struct PendingResponse<T> {
     /// The group state to persist.
     pub(super) write: Option<StoredGroup>,
     /// Receives the response. Closed without one if the group is dropped.
-    pub(super) answer: Receiver<Result<T, Refused>>,
+    pub(super) response: Receiver<Result<T, Refused>>,
 }
 
 /// Rebalance phase of a group.
@@ -47,7 +47,7 @@ pub(super) enum Phase {
     /// The group has no members.
     Empty,
     /// Waiting until `until_ms` for all members to join.
-    Preparing { until_ms: u64, first: Option<First> },
+    Preparing { until_ms: u64, first: Option<InitialDelay> },
     /// Waiting for the leader's assignment and for it to be persisted.
     Completing { written: bool },
     /// No rebalance is in progress.
@@ -56,7 +56,7 @@ pub(super) enum Phase {
 
 /// State of the initial rebalance delay of a previously empty group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct First {
+pub(super) struct InitialDelay {
     /// Time by which the delay can still be extended, in ms.
     pub(super) left_ms: u64,
     /// Whether a member joined during the current delay.
@@ -77,7 +77,7 @@ pub(in super::super) struct Group {
     /// Member ids of static members, by group instance id.
     pub(super) instances: BTreeMap<String, String>,
     /// Member ids that were issued but have not joined yet (KIP-394), with their deadlines.
-    pub(super) given: BTreeMap<String, u64>,
+    pub(super) pending_members: BTreeMap<String, u64>,
     /// Deadline for SyncGroup. Members that miss it are removed.
     pub(super) sync_by_ms: Option<u64>,
     /// Whether a record of the group was ever written.
@@ -98,7 +98,7 @@ impl Default for Group {
             leader: String::new(),
             members: BTreeMap::new(),
             instances: BTreeMap::new(),
-            given: BTreeMap::new(),
+            pending_members: BTreeMap::new(),
             sync_by_ms: None,
             is_written: false,
             has_departed: false,
@@ -109,43 +109,43 @@ impl Default for Group {
 
 impl Group {
     /// Handles JoinGroup. A new member gets the id `new_id`.
-    pub(super) fn join(&mut self, now_ms: u64, join: &Join, new_id: String) -> Begun<Joined> {
+    pub(super) fn join(&mut self, now_ms: u64, join: &Join, new_id: String) -> PendingResponse<Joined> {
         let (sender, receiver) = channel();
         let mut waiting = Some(sender);
         let mut write = None;
         match self.admit(now_ms, join, new_id) {
-            Err(refused) => answer(&mut waiting, Err(refused)),
-            Ok(Admitted::Now(joined)) => answer(&mut waiting, Ok(joined)),
+            Err(refused) => respond(&mut waiting, Err(refused)),
+            Ok(Admitted::Now(joined)) => respond(&mut waiting, Ok(joined)),
             Ok(Admitted::OnceWritten(joined)) => {
                 write = Some(self.stored(|member| member.assignment.clone()));
                 self.set_written();
-                answer(&mut waiting, Ok(joined));
+                respond(&mut waiting, Ok(joined));
             }
             Ok(Admitted::Waits(id)) => {
                 let member = self.members.get_mut(&id).expect("the member was admitted");
                 // A retry supersedes the member's earlier request.
-                answer(&mut member.joining, Err(Refused::Rebalance));
+                respond(&mut member.joining, Err(Refused::Rebalance));
                 member.joining = waiting;
                 self.complete_if_all_joined(now_ms);
             }
         }
-        self.weigh();
-        Begun { write, answer: receiver }
+        self.estimate_memory();
+        PendingResponse { write, response: receiver }
     }
 
     /// Handles SyncGroup. The leader's request carries the assignment.
-    pub(super) fn sync(&mut self, now_ms: u64, sync: &Sync) -> Begun<Synced> {
+    pub(super) fn sync(&mut self, now_ms: u64, sync: &Sync) -> PendingResponse<Synced> {
         let (sender, receiver) = channel();
         let mut waiting = Some(sender);
         let mut write = None;
         match self.may_sync(now_ms, sync) {
-            Err(refused) => answer(&mut waiting, Err(refused)),
+            Err(refused) => respond(&mut waiting, Err(refused)),
             Ok(()) => {
-                let member = self.members.get_mut(&sync.speaker.member).expect("the member was validated");
+                let member = self.members.get_mut(&sync.identity.member).expect("the member was validated");
                 member.has_synced = true;
-                answer(&mut member.syncing, Err(Refused::Rebalance));
+                respond(&mut member.syncing, Err(Refused::Rebalance));
                 if self.phase == Phase::Stable {
-                    answer(&mut waiting, Ok(self.synced(&sync.speaker.member)));
+                    respond(&mut waiting, Ok(self.synced(&sync.identity.member)));
                 } else {
                     member.syncing = waiting;
                 }
@@ -153,10 +153,10 @@ impl Group {
         }
         if self.phase == (Phase::Completing { written: false }) && self.members.get(&self.leader).is_some_and(|m| m.has_synced) {
             self.phase = Phase::Completing { written: true };
-            let parts: BTreeMap<&str, &Bytes> = sync.assignments.iter().map(|(id, part)| (id.as_str(), part)).collect();
+            let assignments: BTreeMap<&str, &Bytes> = sync.assignments.iter().map(|(id, part)| (id.as_str(), part)).collect();
             let mut stored = self.stored(|_| Bytes::new());
             for member in &mut stored.members {
-                member.assignment = parts.get(member.id.as_str()).map(|part| (*part).clone()).unwrap_or_default();
+                member.assignment = assignments.get(member.id.as_str()).map(|part| (*part).clone()).unwrap_or_default();
             }
             write = Some(stored);
             self.set_written();
@@ -164,12 +164,12 @@ impl Group {
         if self.members.values().all(|m| m.has_synced) {
             self.sync_by_ms = None;
         }
-        Begun { write, answer: receiver }
+        PendingResponse { write, response: receiver }
     }
 
     /// Handles a heartbeat.
-    pub(super) fn beat(&mut self, now_ms: u64, speaker: &Speaker) -> Result<(), Refused> {
-        self.know(speaker)?.alive(now_ms);
+    pub(super) fn heartbeat(&mut self, now_ms: u64, identity: &MemberRef) -> Result<(), Refused> {
+        self.validate_member(identity)?.extend_session(now_ms);
         match self.phase {
             Phase::Preparing { .. } => Err(Refused::Rebalance),
             _ => Ok(()),
@@ -177,39 +177,39 @@ impl Group {
     }
 
     /// Removes a member, at its own or an administrator's request.
-    pub(super) fn leave(&mut self, now_ms: u64, who: &Leaver) -> Result<(), Refused> {
-        if self.given.remove(&who.member).is_some() {
+    pub(super) fn leave(&mut self, now_ms: u64, leaving: &LeavingMember) -> Result<(), Refused> {
+        if self.pending_members.remove(&leaving.member).is_some() {
             self.complete_if_all_joined(now_ms);
             return Ok(());
         }
-        let id = match &who.instance {
-            Some(instance) if who.member.is_empty() => self.instances.get(instance).cloned(),
-            instance => self.named(&who.member, instance.as_deref()).map(Some)?,
+        let id = match &leaving.instance {
+            Some(instance) if leaving.member.is_empty() => self.instances.get(instance).cloned(),
+            instance => self.resolve_member_id(&leaving.member, instance.as_deref()).map(Some)?,
         };
-        let id = id.filter(|id| self.members.contains_key(id)).ok_or_else(|| unknown(&who.member))?;
+        let id = id.filter(|id| self.members.contains_key(id)).ok_or_else(|| unknown(&leaving.member))?;
         self.remove(now_ms, &id);
         Ok(())
     }
 
     /// Decides whether a client may commit offsets for this group, as Kafka does. A commit that is not part of a transaction also extends the member's session.
-    pub(in super::super) fn may_commit(&mut self, now_ms: u64, speaker: &Speaker, in_transaction: bool) -> Result<(), Refused> {
+    pub(in super::super) fn may_commit(&mut self, now_ms: u64, identity: &MemberRef, in_transaction: bool) -> Result<(), Refused> {
         let phase = self.phase;
-        if phase == Phase::Empty && speaker.generation < 0 {
+        if phase == Phase::Empty && identity.generation < 0 {
             return Ok(());
         }
-        let member = self.know(speaker)?;
+        let member = self.validate_member(identity)?;
         if in_transaction {
             return Ok(());
         }
         if matches!(phase, Phase::Completing { .. }) {
             return Err(Refused::Rebalance);
         }
-        member.alive(now_ms);
+        member.extend_session(now_ms);
         Ok(())
     }
 
     /// Starts a new rebalance because the group's record could not be written.
-    pub(super) fn unwritten(&mut self, now_ms: u64) {
+    pub(super) fn on_write_failed(&mut self, now_ms: u64) {
         // The previous record may list members that have left.
         self.has_departed = true;
         self.prepare(now_ms);
@@ -217,23 +217,23 @@ impl Group {
     }
 
     /// Completes the rebalance once its record is persisted, and sends the members their assignments.
-    pub(super) fn written(&mut self, stored: StoredGroup) {
+    pub(super) fn on_written(&mut self, stored: StoredGroup) {
         if stored.rebalancing || self.phase != (Phase::Completing { written: true }) || stored.generation != self.generation {
             // A newer rebalance has started in the meantime.
             return;
         }
         self.phase = Phase::Stable;
-        let mut parts: BTreeMap<String, Bytes> = stored.members.into_iter().map(|m| (m.id, m.assignment)).collect();
+        let mut assignments: BTreeMap<String, Bytes> = stored.members.into_iter().map(|m| (m.id, m.assignment)).collect();
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
             let member = self.members.get_mut(&id).expect("the ids come from the member map");
-            member.assignment = parts.remove(&id).unwrap_or_default();
+            member.assignment = assignments.remove(&id).unwrap_or_default();
             let mut waiting = member.syncing.take();
             if waiting.is_some() {
-                answer(&mut waiting, Ok(self.synced(&id)));
+                respond(&mut waiting, Ok(self.synced(&id)));
             }
         }
-        self.weigh();
+        self.estimate_memory();
     }
 
     /// Marks all members as included in the record that is about to be appended.
@@ -258,11 +258,11 @@ impl Group {
     }
 
     /// Restores a group from its record.
-    pub(super) fn read_back(stored: StoredGroup) -> Self {
+    pub(super) fn restore(stored: StoredGroup) -> Self {
         let mut group = Self {
             phase: match stored.members.is_empty() {
                 true => Phase::Empty,
-                false if stored.rebalancing => Phase::Preparing { until_ms: NOT_YET_KNOWN, first: None },
+                false if stored.rebalancing => Phase::Preparing { until_ms: DEADLINE_UNSET, first: None },
                 false => Phase::Stable,
             },
             generation: stored.generation,
@@ -273,7 +273,7 @@ impl Group {
             ..Self::default()
         };
         for member in stored.members {
-            let (id, member) = member.read_back();
+            let (id, member) = member.restore();
             if let Some(instance) = member.instance.clone() {
                 group.instances.insert(instance, id.clone());
             }
@@ -282,7 +282,7 @@ impl Group {
         if !group.members.contains_key(&group.leader) {
             group.leader = group.members.keys().next().cloned().unwrap_or_default();
         }
-        group.weigh();
+        group.estimate_memory();
         group
     }
 
@@ -290,16 +290,16 @@ impl Group {
     pub(super) fn tick(&mut self, now_ms: u64) -> Vec<String> {
         let mut gone: Vec<String> = self.members.iter_mut().filter_map(|(id, m)| m.is_overdue(now_ms).then(|| id.clone())).collect();
         gone.iter().for_each(|id| self.remove(now_ms, id));
-        let given = self.given.len();
-        self.given.retain(|_, until_ms| *until_ms > now_ms);
-        if self.given.len() != given {
+        let pending = self.pending_members.len();
+        self.pending_members.retain(|_, until_ms| *until_ms > now_ms);
+        if self.pending_members.len() != pending {
             self.complete_if_all_joined(now_ms);
         }
         match self.phase {
-            Phase::Preparing { until_ms: NOT_YET_KNOWN, .. } => self.wait_for_all(now_ms),
-            Phase::Preparing { until_ms, first: Some(First { left_ms, grown: true }) } if until_ms <= now_ms && left_ms > 0 => {
-                let more = FIRST_WAIT_MS.min(left_ms);
-                let first = Some(First { left_ms: left_ms - more, grown: false });
+            Phase::Preparing { until_ms: DEADLINE_UNSET, .. } => self.wait_for_all(now_ms),
+            Phase::Preparing { until_ms, first: Some(InitialDelay { left_ms, grown: true }) } if until_ms <= now_ms && left_ms > 0 => {
+                let more = INITIAL_DELAY_MS.min(left_ms);
+                let first = Some(InitialDelay { left_ms: left_ms - more, grown: false });
                 self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(more), first };
             }
             Phase::Preparing { until_ms, .. } if until_ms <= now_ms => gone.extend(self.complete(now_ms)),
@@ -323,8 +323,8 @@ impl Group {
     }
 
     /// Returns whether the group has neither members nor pending members.
-    pub(in super::super) fn is_over(&self) -> bool {
-        self.members.is_empty() && self.given.is_empty()
+    pub(in super::super) fn is_dead(&self) -> bool {
+        self.members.is_empty() && self.pending_members.is_empty()
     }
 
     /// Returns whether the group has a record that needs a tombstone when the group is removed.
@@ -333,8 +333,8 @@ impl Group {
     }
 
     /// Returns the number of members, including pending ones.
-    pub(in super::super) fn people(&self) -> usize {
-        self.members.len() + self.given.len()
+    pub(in super::super) fn member_count(&self) -> usize {
+        self.members.len() + self.pending_members.len()
     }
 
     /// Returns the name of the group's state.
@@ -378,14 +378,14 @@ impl Group {
     pub(in super::super) fn infos(&self) -> impl Iterator<Item = MemberInfo> {
         self.members.iter().map(|(id, m)| {
             let is_consumer = self.has_consumers();
-            let parts = if is_consumer { consumer::assigned(&m.assignment).unwrap_or_default() } else { Vec::new() };
+            let assignments = if is_consumer { consumer::assigned(&m.assignment).unwrap_or_default() } else { Vec::new() };
             MemberInfo {
                 member_id: id.clone(),
                 client_id: m.client_id.clone(),
                 host: m.host.clone(),
                 epoch: self.generation(),
-                owned: parts.clone(),
-                assigned: parts,
+                owned: assignments.clone(),
+                assigned: assignments,
             }
         })
     }
@@ -401,7 +401,7 @@ impl Group {
     }
 
     /// Returns the member id after checking that it matches the group instance id, if one is given.
-    pub(super) fn named(&self, member: &str, instance: Option<&str>) -> Result<String, Refused> {
+    pub(super) fn resolve_member_id(&self, member: &str, instance: Option<&str>) -> Result<String, Refused> {
         match instance {
             Some(instance) => match self.instances.get(instance) {
                 None => Err(unknown(member)),
@@ -413,23 +413,23 @@ impl Group {
     }
 
     /// Returns the member after validating its identity and generation.
-    fn know(&mut self, speaker: &Speaker) -> Result<&mut Member, Refused> {
-        let id = self.named(&speaker.member, speaker.instance.as_deref())?;
-        let member = self.members.get_mut(&id).ok_or_else(|| unknown(&speaker.member))?;
-        if speaker.generation != self.generation {
-            return Err(Refused::Generation { is: self.generation, said: speaker.generation });
+    fn validate_member(&mut self, identity: &MemberRef) -> Result<&mut Member, Refused> {
+        let id = self.resolve_member_id(&identity.member, identity.instance.as_deref())?;
+        let member = self.members.get_mut(&id).ok_or_else(|| unknown(&identity.member))?;
+        if identity.generation != self.generation {
+            return Err(Refused::Generation { current: self.generation, received: identity.generation });
         }
         Ok(member)
     }
 
     fn may_sync(&mut self, now_ms: u64, sync: &Sync) -> Result<(), Refused> {
-        self.know(&sync.speaker)?.alive(now_ms);
-        let differs = |said: &Option<String>, is: &str| said.as_ref().is_some_and(|said| said != is);
+        self.validate_member(&sync.identity)?.extend_session(now_ms);
+        let differs = |requested: &Option<String>, actual: &str| requested.as_ref().is_some_and(|requested| requested != actual);
         if matches!(self.phase, Phase::Preparing { .. }) {
             return Err(Refused::Rebalance);
         }
         if differs(&sync.protocol_type, &self.protocol_type) || differs(&sync.protocol, &self.protocol) {
-            return Err(Refused::Inconsistent { is: self.protocol_type.clone() });
+            return Err(Refused::Inconsistent { protocol_type: self.protocol_type.clone() });
         }
         Ok(())
     }
@@ -446,8 +446,8 @@ impl Group {
             if completing {
                 member.assignment = Bytes::new();
             }
-            answer(&mut member.syncing, Err(Refused::Rebalance));
-            member.alive(now_ms);
+            respond(&mut member.syncing, Err(Refused::Rebalance));
+            member.extend_session(now_ms);
         }
         self.sync_by_ms = None;
         self.phase = Phase::Preparing { until_ms: now_ms.saturating_add(u64::from(most_ms)), first: None };
@@ -455,10 +455,10 @@ impl Group {
 
     fn complete_if_all_joined(&mut self, now_ms: u64) {
         let Phase::Preparing { first, .. } = self.phase else { return };
-        let all = self.given.is_empty() && first.is_none() && self.members.values().all(|m| m.joining.is_some());
+        let all = self.pending_members.is_empty() && first.is_none() && self.members.values().all(|m| m.joining.is_some());
         if all || self.members.is_empty() {
-            let nobody = self.complete(now_ms);
-            assert!(nobody.is_empty(), "no member is removed if all have joined");
+            let removed = self.complete(now_ms);
+            assert!(removed.is_empty(), "no member is removed if all have joined");
         }
     }
 
@@ -483,7 +483,7 @@ impl Group {
             self.protocol.clear();
             self.leader.clear();
         } else {
-            self.protocol = self.choose();
+            self.protocol = self.select_protocol();
             self.phase = Phase::Completing { written: false };
             self.sync_by_ms = self.members.values().map(|m| now_ms.saturating_add(u64::from(m.rebalance_timeout_ms))).max();
         }
@@ -493,11 +493,11 @@ impl Group {
             let member = self.members.get_mut(&id).expect("the ids come from the member map");
             member.has_synced = false;
             if member.joining.is_some() {
-                member.alive(now_ms);
+                member.extend_session(now_ms);
             }
-            answer(&mut member.joining, Ok(joined));
+            respond(&mut member.joining, Ok(joined));
         }
-        self.weigh();
+        self.estimate_memory();
         gone
     }
 
@@ -519,13 +519,13 @@ impl Group {
         }
         self.prepare(now_ms);
         self.complete_if_all_joined(now_ms);
-        self.weigh();
+        self.estimate_memory();
     }
 
     /// Selects the protocol that all members support and most prefer. The leader's preference breaks ties.
-    pub(super) fn choose(&self) -> String {
+    pub(super) fn select_protocol(&self) -> String {
         let leader = self.members.get(&self.leader).or_else(|| self.members.values().next());
-        let common = |name: &str| self.members.values().all(|member| member.can(name));
+        let common = |name: &str| self.members.values().all(|member| member.supports(name));
         let common: Vec<&str> =
             leader.into_iter().flat_map(|m| &m.protocols).map(|p| p.name.as_str()).filter(|name| common(name)).collect();
         let vote = |member: &Member| member.protocols.iter().find_map(|p| common.iter().position(|name| *name == p.name));
@@ -567,8 +567,8 @@ impl Group {
         }
     }
 
-    fn weigh(&mut self) {
-        self.bytes = self.members.values().map(Member::bytes).sum::<usize>() + self.given.keys().map(|id| 128 + id.len()).sum::<usize>();
+    fn estimate_memory(&mut self) {
+        self.bytes = self.members.values().map(Member::bytes).sum::<usize>() + self.pending_members.keys().map(|id| 128 + id.len()).sum::<usize>();
     }
 
     /// Panics if an invariant is broken.
@@ -578,13 +578,13 @@ impl Group {
             Phase::Empty => assert!(self.members.is_empty(), "an empty group has no members"),
             Phase::Preparing { first, .. } => {
                 assert!(!self.members.is_empty(), "a rebalancing group has members");
-                let all = first.is_none() && self.given.is_empty() && self.members.values().all(waits);
+                let all = first.is_none() && self.pending_members.is_empty() && self.members.values().all(waits);
                 assert!(!all, "the join phase ends once all members have joined");
                 assert!(self.members.values().all(|m| m.syncing.is_none()), "no SyncGroup is pending during the join phase");
             }
             Phase::Completing { .. } | Phase::Stable => {
                 assert!(!self.members.values().any(waits), "no JoinGroup is pending after the join phase");
-                assert!(self.members.values().all(|m| m.can(&self.protocol)), "all members support the selected protocol");
+                assert!(self.members.values().all(|m| m.supports(&self.protocol)), "all members support the selected protocol");
             }
         }
         if self.phase == Phase::Stable {
@@ -593,7 +593,7 @@ impl Group {
         assert_eq!(self.members.contains_key(&self.leader), !self.members.is_empty(), "the leader is a member");
         let named = self.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, id.clone())));
         assert_eq!(named.collect::<BTreeMap<_, _>>(), self.instances, "instance ids match the static members");
-        assert!(self.given.keys().all(|id| !self.members.contains_key(id)), "a pending member id is not in use");
+        assert!(self.pending_members.keys().all(|id| !self.members.contains_key(id)), "a pending member id is not in use");
     }
 }
 

@@ -1,6 +1,6 @@
 //! One member of a classic group.
 
-use super::asked::{DescribedMember, Join, Joined, JoinedMember, Protocol, Refused, Synced};
+use super::requests::{DescribedMember, Join, Joined, JoinedMember, Protocol, Refused, Synced};
 use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
@@ -63,23 +63,23 @@ impl Member {
     }
 
     /// Extends the member's session.
-    pub(super) fn alive(&mut self, now_ms: u64) {
+    pub(super) fn extend_session(&mut self, now_ms: u64) {
         self.deadline_ms = Some(now_ms.saturating_add(u64::from(self.session_timeout_ms)));
     }
 
     /// Returns whether the session has expired. A pending request keeps it alive, since a waiting member sends no heartbeats.
     pub(super) fn is_overdue(&mut self, now_ms: u64) -> bool {
         if self.joining.is_some() || self.syncing.is_some() {
-            self.alive(now_ms);
+            self.extend_session(now_ms);
             return false;
         }
         if self.deadline_ms.is_none() {
-            self.alive(now_ms);
+            self.extend_session(now_ms);
         }
         self.deadline_ms.is_some_and(|deadline| deadline <= now_ms)
     }
 
-    pub(super) fn can(&self, protocol: &str) -> bool {
+    pub(super) fn supports(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|p| p.name == protocol)
     }
 
@@ -112,14 +112,14 @@ impl Member {
 
     /// Fails the member's pending JoinGroup and SyncGroup requests.
     pub(super) fn refuse(&mut self, refused: &Refused) {
-        answer(&mut self.joining, Err(refused.clone()));
-        answer(&mut self.syncing, Err(refused.clone()));
+        respond(&mut self.joining, Err(refused.clone()));
+        respond(&mut self.syncing, Err(refused.clone()));
     }
 }
 
 /// Responds to a pending request, if any. A closed receiver is harmless: the member retries or its session expires.
-pub(super) fn answer<T>(waiting: &mut Waiting<T>, with: Result<T, Refused>) {
+pub(super) fn respond<T>(waiting: &mut Waiting<T>, with: Result<T, Refused>) {
     if let Some(waiting) = waiting.take() {
-        let _nobody_listens = waiting.send(with);
+        let _receiver_closed = waiting.send(with);
     }
 }

@@ -7,15 +7,15 @@
 //! JoinGroup waits for the other members, and SyncGroup for the leader. Responses arrive through a channel. While awaiting one, the node calls [`Coordinator::tick`] at the time given by [`Coordinator::due_ms`].
 
 mod admission;
-mod asked;
+mod requests;
 mod group;
 mod member;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use asked::{Described, DescribedMember, Join, Joined, JoinedMember, Leaver, Protocol, Refused, Speaker, Sync, Synced};
-pub use group::FIRST_WAIT_MS;
+pub use requests::{Described, DescribedMember, Join, Joined, JoinedMember, LeavingMember, Protocol, Refused, MemberRef, Sync, Synced};
+pub use group::INITIAL_DELAY_MS;
 
 pub(super) use group::{Group, unknown};
 pub(super) use stored::StoredGroup;
@@ -38,19 +38,19 @@ const REBALANCE_MS: (u32, u32) = (1, SESSION_MS_MAX);
 /// The caller must append `records` as one batch before any other coordinator call, and sync and apply them before awaiting the response.
 #[must_use = "a generation takes effect only when its records are synced and applied"]
 #[derive(Debug)]
-pub struct Begun<T> {
+pub struct PendingResponse<T> {
     /// Records to append; at most one.
     pub records: Vec<Record>,
     /// Receives the response. Closed without one if the coordinator is dropped.
-    pub answer: Receiver<Result<T, Refused>>,
+    pub response: Receiver<Result<T, Refused>>,
 }
 
 impl Coordinator {
     /// Handles JoinGroup. A new member gets `new_id`, which must never have been used.
-    pub fn join(&mut self, now_ms: u64, mut join: Join, new_id: String) -> Result<Begun<Joined>, Refused> {
+    pub fn join(&mut self, now_ms: u64, mut join: Join, new_id: String) -> Result<PendingResponse<Joined>, Refused> {
         check_group(&join.group)?;
         if !(SESSION_MS_MIN..=SESSION_MS_MAX).contains(&join.session_timeout_ms) {
-            return Err(Refused::SessionTimeout { is: join.session_timeout_ms });
+            return Err(Refused::SessionTimeout { requested: join.session_timeout_ms });
         }
         at_most("the member id", join.member.len(), NAME_BYTES_MAX)?;
         at_most("the group instance id", join.instance.as_ref().map_or(0, String::len), NAME_BYTES_MAX)?;
@@ -62,66 +62,66 @@ impl Coordinator {
         join.protocols.iter().try_for_each(|p| at_most("a protocol name", p.name.len(), NAME_BYTES_MAX))?;
         if self.groups.contains_key(&join.group) || self.consumer.contains_key(&join.group) {
             // The group uses a protocol with server-side assignment.
-            return Err(Refused::Inconsistent { is: String::new() });
+            return Err(Refused::Inconsistent { protocol_type: String::new() });
         }
         let known = self.classic.get(&join.group);
         if known.is_none() && !join.member.is_empty() {
             return Err(unknown(&join.member));
         }
         if join.member.is_empty() {
-            self.check_room(known.map(Group::people))?;
+            self.check_capacity(known.map(Group::member_count))?;
             if self.bytes_left() == 0 {
-                return Err(self.full_of_bytes().into());
+                return Err(self.memory_limit_error().into());
             }
         }
         let (min, max) = REBALANCE_MS;
         join.rebalance_timeout_ms = join.rebalance_timeout_ms.clamp(min, max);
-        let begun = self.classic.entry(join.group.clone()).or_default().join(now_ms, &join, new_id);
-        self.drop_if_over(&join.group);
-        Ok(Begun { records: self.record_generation(&join.group, begun.write), answer: begun.answer })
+        let pending = self.classic.entry(join.group.clone()).or_default().join(now_ms, &join, new_id);
+        self.remove_if_dead(&join.group);
+        Ok(PendingResponse { records: self.record_generation(&join.group, pending.write), response: pending.response })
     }
 
     /// Handles SyncGroup. The leader's request carries the assignment.
-    pub fn sync(&mut self, now_ms: u64, sync: &Sync) -> Result<Begun<Synced>, Refused> {
-        let group = self.classic_group(&sync.speaker)?;
-        let begun = group.sync(now_ms, sync);
-        if begun.write.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX) {
-            group.unwritten(now_ms);
+    pub fn sync(&mut self, now_ms: u64, sync: &Sync) -> Result<PendingResponse<Synced>, Refused> {
+        let group = self.classic_group(&sync.identity)?;
+        let pending = group.sync(now_ms, sync);
+        if pending.write.as_ref().is_some_and(|group| group.encoded_len() > GROUP_RECORD_BYTES_MAX) {
+            group.on_write_failed(now_ms);
             return Err(Refused::TooLong { what: "the group assignment", max: GROUP_RECORD_BYTES_MAX });
         }
-        Ok(Begun { records: self.record_generation(&sync.speaker.group, begun.write), answer: begun.answer })
+        Ok(PendingResponse { records: self.record_generation(&sync.identity.group, pending.write), response: pending.response })
     }
 
     /// Handles a heartbeat from a member of a classic group.
-    pub fn beat_classic(&mut self, now_ms: u64, speaker: &Speaker) -> Result<(), Refused> {
-        self.classic_group(speaker)?.beat(now_ms, speaker)
+    pub fn heartbeat_classic(&mut self, now_ms: u64, identity: &MemberRef) -> Result<(), Refused> {
+        self.classic_group(identity)?.heartbeat(now_ms, identity)
     }
 
     /// Handles LeaveGroup and returns one result per member.
-    pub fn leave_classic(&mut self, now_ms: u64, group: &str, who: &[Leaver]) -> Result<Vec<Result<(), Refused>>, Refused> {
+    pub fn leave_classic(&mut self, now_ms: u64, group: &str, leaving: &[LeavingMember]) -> Result<Vec<Result<(), Refused>>, Refused> {
         check_group(group)?;
-        if let Some(left) = self.remove_consumers(group, who) {
+        if let Some(left) = self.remove_consumers(group, leaving) {
             return Ok(left);
         }
         let Some(here) = self.classic.get_mut(group) else {
-            return Ok(who.iter().map(|one| Err(unknown(&one.member))).collect());
+            return Ok(leaving.iter().map(|one| Err(unknown(&one.member))).collect());
         };
-        let left = who.iter().map(|one| here.leave(now_ms, one)).collect();
-        self.drop_if_over(group);
+        let left = leaving.iter().map(|one| here.leave(now_ms, one)).collect();
+        self.remove_if_dead(group);
         Ok(left)
     }
 
     /// Starts a new rebalance because the group's record could not be written.
-    pub fn unwritten(&mut self, now_ms: u64, group: &str) {
+    pub fn on_write_failed(&mut self, now_ms: u64, group: &str) {
         if let Some(group) = self.classic.get_mut(group) {
-            group.unwritten(now_ms);
+            group.on_write_failed(now_ms);
         }
     }
 
     /// Processes the timeouts of one group, if it exists, and returns the expired members.
     pub fn tick(&mut self, now_ms: u64, group: &str) -> Vec<Expired> {
         let gone = self.classic.get_mut(group).map(|here| here.tick(now_ms)).unwrap_or_default();
-        self.drop_if_over(group);
+        self.remove_if_dead(group);
         gone.into_iter().map(|member| Expired { group: group.to_owned(), member }).collect()
     }
 
@@ -169,15 +169,15 @@ impl Coordinator {
 
     /// Applies a classic group record.
     pub(super) fn apply_group(&mut self, name: String, stored: Option<StoredGroup>) {
-        if self.was_told_topics {
+        if self.is_loaded {
             // This coordinator wrote the record, so the in-memory group is at least as new.
             if let (Some(group), Some(stored)) = (self.classic.get_mut(&name), stored) {
-                group.written(stored);
+                group.on_written(stored);
             }
             return;
         }
         match stored {
-            Some(stored) => self.classic.insert(name, Group::read_back(stored)),
+            Some(stored) => self.classic.insert(name, Group::restore(stored)),
             None => self.classic.remove(&name),
         };
     }
@@ -187,9 +187,9 @@ impl Coordinator {
         names.iter().flat_map(|name| self.tick(now_ms, name)).collect()
     }
 
-    fn classic_group(&mut self, speaker: &Speaker) -> Result<&mut Group, Refused> {
-        check_group(&speaker.group)?;
-        self.classic.get_mut(&speaker.group).ok_or_else(|| unknown(&speaker.member))
+    fn classic_group(&mut self, identity: &MemberRef) -> Result<&mut Group, Refused> {
+        check_group(&identity.group)?;
+        self.classic.get_mut(&identity.group).ok_or_else(|| unknown(&identity.member))
     }
 
     /// Builds the record of a generation, which supersedes any queued write for the group.
@@ -199,8 +199,8 @@ impl Coordinator {
         vec![records::write_group(group, Some(&stored))]
     }
 
-    fn drop_if_over(&mut self, group: &str) {
-        if !self.classic.get(group).is_some_and(Group::is_over) {
+    fn remove_if_dead(&mut self, group: &str) {
+        if !self.classic.get(group).is_some_and(Group::is_dead) {
             return;
         }
         let Some(gone) = self.classic.remove(group) else { return };
@@ -208,7 +208,7 @@ impl Coordinator {
             self.classic_changed.insert(group.to_owned());
         }
         if gone.generation() > 0 {
-            self.note_left(group);
+            self.note_emptied(group);
         }
     }
 }
@@ -217,6 +217,6 @@ pub(super) fn check_group(name: &str) -> Result<(), Refused> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX { Err(Refused::GroupName) } else { Ok(()) }
 }
 
-fn at_most(what: &'static str, is: usize, max: usize) -> Result<(), Refused> {
-    if is > max { Err(Refused::TooLong { what, max }) } else { Ok(()) }
+fn at_most(what: &'static str, len: usize, max: usize) -> Result<(), Refused> {
+    if len > max { Err(Refused::TooLong { what, max }) } else { Ok(()) }
 }

@@ -1,6 +1,6 @@
 //! Stored form of a classic group in `__consumer_offsets`, which lets members survive a coordinator failover.
 
-use super::{asked::Protocol, member::Member};
+use super::{requests::Protocol, member::Member};
 use bytes::Bytes;
 use prost::Message;
 
@@ -62,7 +62,7 @@ impl StoredMember {
     }
 
     /// Restores the member and returns it with its id.
-    pub(super) fn read_back(self) -> (String, Member) {
+    pub(super) fn restore(self) -> (String, Member) {
         let member = Member {
             instance: self.instance,
             client_id: self.client_id,

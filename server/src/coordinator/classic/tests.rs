@@ -1,5 +1,5 @@
 use super::*;
-use crate::coordinator::tests::keep;
+use crate::coordinator::tests::persist;
 use bytes::Bytes;
 use millpond_wire::messages::Position;
 use std::{collections::BTreeMap, sync::Arc};
@@ -9,38 +9,38 @@ mod examples;
 
 /// A coordinator, and the log that it is written to.
 #[derive(Default)]
-struct Seat {
+struct Harness {
     now_ms: u64,
     coordinator: Coordinator,
     log: Vec<Record>,
     names: u64,
 }
 
-type Answer<T> = Result<Receiver<Result<T, Refused>>, Refused>;
+type Response<T> = Result<Receiver<Result<T, Refused>>, Refused>;
 
-impl Seat {
+impl Harness {
     fn new() -> Self {
-        let mut seat = Self::default();
-        seat.tell_topics();
-        seat
+        let mut harness = Self::default();
+        harness.set_topics();
+        harness
     }
 
-    fn tell_topics(&mut self) {
+    fn set_topics(&mut self) {
         let view = super::super::TopicView { topic_id: 7, partitions: 12 };
         self.coordinator.set_topics(BTreeMap::from([(Arc::from("t"), view)]));
     }
 
     /// Simulates a coordinator failover by replaying the log.
-    fn moves(&mut self) {
+    fn fail_over(&mut self) {
         self.coordinator = Coordinator::new();
         for record in &self.log {
             self.coordinator.apply(&record.key, record.value.as_deref()).expect("valid record");
         }
-        self.tell_topics();
+        self.set_topics();
         self.coordinator.check();
     }
 
-    fn keep(&mut self, records: Vec<Record>) {
+    fn persist(&mut self, records: Vec<Record>) {
         for record in records {
             self.coordinator.apply(&record.key, record.value.as_deref()).expect("valid record");
             self.log.push(record);
@@ -50,21 +50,21 @@ impl Seat {
 
     /// Persists changes outside a rebalance, such as a member's departure.
     fn write_changed(&mut self) {
-        keep(&mut self.coordinator, &mut self.log);
+        persist(&mut self.coordinator, &mut self.log);
         self.coordinator.check();
     }
 
-    fn join(&mut self, join: &Join) -> Answer<Joined> {
+    fn join(&mut self, join: &Join) -> Response<Joined> {
         self.names += 1;
-        let Begun { records, answer } = self.coordinator.join(self.now_ms, join.clone(), format!("{}-{}", join.client_id, self.names))?;
-        self.keep(records);
-        Ok(answer)
+        let PendingResponse { records, response } = self.coordinator.join(self.now_ms, join.clone(), format!("{}-{}", join.client_id, self.names))?;
+        self.persist(records);
+        Ok(response)
     }
 
-    fn sync(&mut self, sync: &Sync) -> Answer<Synced> {
-        let Begun { records, answer } = self.coordinator.sync(self.now_ms, sync)?;
-        self.keep(records);
-        Ok(answer)
+    fn sync(&mut self, sync: &Sync) -> Response<Synced> {
+        let PendingResponse { records, response } = self.coordinator.sync(self.now_ms, sync)?;
+        self.persist(records);
+        Ok(response)
     }
 
     fn wait(&mut self, ms: u64) {
@@ -91,26 +91,26 @@ fn join(client: &str) -> Join {
         rebalance_timeout_ms: 30_000,
         client_id: client.into(),
         host: "/127.0.0.1".into(),
-        named_first: false,
+        requires_member_id: false,
         may_skip: true,
     }
 }
 
-fn speaker(joined: &Joined) -> Speaker {
-    Speaker { group: "g".into(), member: joined.member.clone(), instance: None, generation: joined.generation }
+fn identity(joined: &Joined) -> MemberRef {
+    MemberRef { group: "g".into(), member: joined.member.clone(), instance: None, generation: joined.generation }
 }
 
 /// Returns a response that must already be available.
-fn now<T>(answer: Answer<T>) -> Result<T, Refused> {
-    answer?.try_recv().expect("the response is ready")
+fn now<T>(response: Response<T>) -> Result<T, Refused> {
+    response?.try_recv().expect("the response is ready")
 }
 
-fn later<T>(answer: Answer<T>) -> Receiver<Result<T, Refused>> {
-    let mut answer = answer.expect("the request is accepted");
-    assert!(answer.try_recv().is_err(), "the response is still pending");
-    answer
+fn later<T>(response: Response<T>) -> Receiver<Result<T, Refused>> {
+    let mut response = response.expect("the request is accepted");
+    assert!(response.try_recv().is_err(), "the response is still pending");
+    response
 }
 
-fn then<T>(mut answer: Receiver<Result<T, Refused>>) -> Result<T, Refused> {
-    answer.try_recv().expect("the response is ready")
+fn then<T>(mut response: Receiver<Result<T, Refused>>) -> Result<T, Refused> {
+    response.try_recv().expect("the response is ready")
 }

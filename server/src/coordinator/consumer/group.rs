@@ -6,9 +6,9 @@
 
 use super::{
     HEARTBEAT_MS, HEARTBEAT_WAITING_MS, MEMBERS_PER_GROUP_MAX, SESSION_MS,
-    asked::{Beat, Beaten},
-    member::{AWAY, Member, Owners},
-    share::{self, Assignor},
+    requests::{ConsumerHeartbeat, ConsumerHeartbeatResponse},
+    member::{STATIC_LEAVE, Member, Owners},
+    assignors::{self, Assignor},
     subscription,
 };
 use crate::coordinator::{TopicView, classic::Refused};
@@ -39,42 +39,42 @@ pub(in super::super) struct Group {
 
 impl Group {
     /// Handles a heartbeat from a member that is not leaving.
-    pub(super) fn beat(&mut self, now_ms: u64, beat: &Beat, said: Said, topics: &Topics) -> Result<Beaten, Refused> {
-        let (id, is_new) = self.speaker(beat)?;
+    pub(super) fn heartbeat(&mut self, now_ms: u64, request: &ConsumerHeartbeat, validated: ValidatedFields, topics: &Topics) -> Result<ConsumerHeartbeatResponse, Refused> {
+        let (id, is_new) = self.resolve_member(request)?;
         let before = self.members.get(&id).map(|m| (m.assigned.clone(), m.epoch));
-        let Said { names, assignor } = said;
+        let ValidatedFields { names, assignor } = validated;
         let member = self.members.entry(Arc::clone(&id)).or_default();
-        if member.update(beat, names, assignor) || is_new {
+        if member.update(request, names, assignor) || is_new {
             member.topics = subscription::resolve(member, topics);
             self.changed.insert(Arc::clone(&id));
             self.assign(topics);
         }
         let member = self.members.get_mut(&id).expect("it was found or made above");
-        if member.reconcile(&id, self.epoch, beat.owned.as_ref(), &mut self.owners) {
+        if member.reconcile(&id, self.epoch, request.owned.as_ref(), &mut self.owners) {
             self.changed.insert(Arc::clone(&id));
         }
         let timeout_ms = u64::from(member.rebalance_timeout_ms);
         member.deadline_ms = Some(now_ms.saturating_add(SESSION_MS));
-        let gives_up = !member.revoking.is_empty();
-        member.revoke_by_ms = gives_up.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
-        let says_all = beat.rebalance_timeout_ms.is_some() && (beat.names.is_some() || beat.regex.is_some()) && beat.owned.is_some();
+        let is_revoking = !member.revoking.is_empty();
+        member.revoke_by_ms = is_revoking.then(|| member.revoke_by_ms.unwrap_or(now_ms.saturating_add(timeout_ms)));
+        let is_full_request = request.rebalance_timeout_ms.is_some() && (request.names.is_some() || request.regex.is_some()) && request.owned.is_some();
         // A member that joins again or sends an old epoch missed the last response.
-        let is_news =
-            says_all || beat.epoch == 0 || before.is_none_or(|(assigned, epoch)| assigned != member.assigned || epoch != beat.epoch);
-        let heartbeat_ms = if member.is_settled(self.epoch) { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
-        let assigned = is_news.then(|| member.assigned.clone());
-        let beaten = Beaten { member: id.to_string(), epoch: member.epoch, heartbeat_ms, assigned };
-        self.weigh();
-        Ok(beaten)
+        let send_assignment =
+            is_full_request || request.epoch == 0 || before.is_none_or(|(assigned, epoch)| assigned != member.assigned || epoch != request.epoch);
+        let heartbeat_ms = if member.is_reconciled(self.epoch) { HEARTBEAT_MS } else { HEARTBEAT_WAITING_MS };
+        let assigned = send_assignment.then(|| member.assigned.clone());
+        let response = ConsumerHeartbeatResponse { member: id.to_string(), epoch: member.epoch, heartbeat_ms, assigned };
+        self.estimate_memory();
+        Ok(response)
     }
 
     /// Handles a member that leaves permanently, or temporarily if it is static.
-    pub(super) fn leave(&mut self, beat: &Beat, topics: &Topics) -> Result<(), Refused> {
-        let id = match &beat.instance {
-            None => self.members.get_key_value(&*beat.member).map(|(id, _)| Arc::clone(id)).ok_or_else(|| unknown(&beat.member))?,
-            Some(instance) => self.by_name(&beat.member, instance)?,
+    pub(super) fn leave(&mut self, request: &ConsumerHeartbeat, topics: &Topics) -> Result<(), Refused> {
+        let id = match &request.instance {
+            None => self.members.get_key_value(&*request.member).map(|(id, _)| Arc::clone(id)).ok_or_else(|| unknown(&request.member))?,
+            Some(instance) => self.static_member_id(&request.member, instance)?,
         };
-        if beat.epoch == LEAVE {
+        if request.epoch == LEAVE {
             self.remove(&[id], topics);
             return Ok(());
         }
@@ -83,9 +83,9 @@ impl Group {
         for slot in std::mem::take(&mut member.revoking) {
             self.owners.remove(&slot);
         }
-        (member.epoch, member.revoke_by_ms) = (AWAY, None);
+        (member.epoch, member.revoke_by_ms) = (STATIC_LEAVE, None);
         self.changed.insert(id);
-        self.weigh();
+        self.estimate_memory();
         Ok(())
     }
 
@@ -126,25 +126,25 @@ impl Group {
         for member in self.members.values_mut() {
             member.topics = subscription::resolve_with(member, topics, &mut patterns);
         }
-        if !self.is_sound(topics) {
+        if !self.is_target_valid(topics) {
             self.assign(topics);
         }
-        self.weigh();
+        self.estimate_memory();
     }
 
     /// Validates the member id and epoch of an offset commit or fetch.
-    pub(in super::super) fn knows(&self, member: &str, epoch: i32) -> Result<(), Refused> {
+    pub(in super::super) fn validate_member(&self, member: &str, epoch: i32) -> Result<(), Refused> {
         let known = self.members.get(member).ok_or_else(|| unknown(member))?;
-        if known.epoch == epoch { Ok(()) } else { Err(Refused::StaleEpoch { is: known.epoch, said: epoch }) }
+        if known.epoch == epoch { Ok(()) } else { Err(Refused::StaleEpoch { current: known.epoch, received: epoch }) }
     }
 
     /// Returns the name of the group's state.
     pub(in super::super) fn state(&self) -> &'static str {
-        if self.members.values().all(|m| m.is_settled(self.epoch)) { "stable" } else { "reconciling" }
+        if self.members.values().all(|m| m.is_reconciled(self.epoch)) { "stable" } else { "reconciling" }
     }
 
     /// Restores a member from its record. `None` is a tombstone.
-    pub(super) fn read_back(&mut self, id: &str, member: Option<Member>) {
+    pub(super) fn restore_member(&mut self, id: &str, member: Option<Member>) {
         if self.members.remove(id).is_some() {
             // Keep the partitions and instance ids that another member's record has claimed since.
             self.owners.retain(|_, owner| **owner != *id);
@@ -162,44 +162,44 @@ impl Group {
     }
 
     /// Finds or creates the sender of a heartbeat. Returns its id and whether it is new.
-    fn speaker(&mut self, beat: &Beat) -> Result<(Arc<str>, bool), Refused> {
-        if let Some(instance) = beat.instance.as_ref().filter(|instance| beat.epoch != 0 || self.instances.contains_key(*instance)) {
-            if beat.epoch == 0 {
-                return self.come_back(beat, instance).map(|id| (id, false));
+    fn resolve_member(&mut self, request: &ConsumerHeartbeat) -> Result<(Arc<str>, bool), Refused> {
+        if let Some(instance) = request.instance.as_ref().filter(|instance| request.epoch != 0 || self.instances.contains_key(*instance)) {
+            if request.epoch == 0 {
+                return self.replace_static_member(request, instance).map(|id| (id, false));
             }
-            let id = self.by_name(&beat.member, instance)?;
-            self.check_epoch(&id, beat)?;
+            let id = self.static_member_id(&request.member, instance)?;
+            self.check_epoch(&id, request)?;
             return Ok((id, false));
         }
-        match self.members.get_key_value(&*beat.member).map(|(id, _)| Arc::clone(id)) {
-            Some(id) if beat.epoch == 0 => Ok((id, false)),
-            Some(id) => self.check_epoch(&id, beat).map(|()| (id, false)),
-            None if beat.epoch != 0 => Err(unknown(&beat.member)),
+        match self.members.get_key_value(&*request.member).map(|(id, _)| Arc::clone(id)) {
+            Some(id) if request.epoch == 0 => Ok((id, false)),
+            Some(id) => self.check_epoch(&id, request).map(|()| (id, false)),
+            None if request.epoch != 0 => Err(unknown(&request.member)),
             None if self.members.len() >= MEMBERS_PER_GROUP_MAX => {
                 Err(Refused::Full { what: "members of a group", max: MEMBERS_PER_GROUP_MAX })
             }
             None => {
-                let id: Arc<str> = beat.member.as_str().into();
-                if let Some(instance) = &beat.instance {
+                let id: Arc<str> = request.member.as_str().into();
+                if let Some(instance) = &request.instance {
                     self.instances.insert(instance.clone(), Arc::clone(&id));
                 }
-                self.members.insert(Arc::clone(&id), Member { instance: beat.instance.clone(), ..Member::default() });
+                self.members.insert(Arc::clone(&id), Member { instance: request.instance.clone(), ..Member::default() });
                 Ok((id, true))
             }
         }
     }
 
     /// Handles a join with a known instance id. Succeeds if the previous member left temporarily or has the same member id.
-    fn come_back(&mut self, beat: &Beat, instance: &str) -> Result<Arc<str>, Refused> {
-        let old = self.instances.get(instance).cloned().ok_or_else(|| unknown(&beat.member))?;
-        if *old == *beat.member {
+    fn replace_static_member(&mut self, request: &ConsumerHeartbeat, instance: &str) -> Result<Arc<str>, Refused> {
+        let old = self.instances.get(instance).cloned().ok_or_else(|| unknown(&request.member))?;
+        if *old == *request.member {
             return Ok(old);
         }
-        if self.members.get(&old).is_some_and(|m| m.epoch != AWAY) || self.members.contains_key(&*beat.member) {
+        if self.members.get(&old).is_some_and(|m| m.epoch != STATIC_LEAVE) || self.members.contains_key(&*request.member) {
             return Err(Refused::Unreleased { instance: instance.to_owned() });
         }
-        let mut member = self.members.remove(&old).ok_or_else(|| unknown(&beat.member))?;
-        let id: Arc<str> = beat.member.as_str().into();
+        let mut member = self.members.remove(&old).ok_or_else(|| unknown(&request.member))?;
+        let id: Arc<str> = request.member.as_str().into();
         (member.epoch, member.epoch_before) = (0, 0);
         member.held().for_each(|slot| drop(self.owners.insert(*slot, Arc::clone(&id))));
         self.instances.insert(instance.to_owned(), Arc::clone(&id));
@@ -208,7 +208,7 @@ impl Group {
         Ok(id)
     }
 
-    fn by_name(&self, member: &str, instance: &str) -> Result<Arc<str>, Refused> {
+    fn static_member_id(&self, member: &str, instance: &str) -> Result<Arc<str>, Refused> {
         match self.instances.get(instance) {
             None => Err(unknown(member)),
             Some(id) if **id != *member => Err(Refused::Fenced { instance: instance.to_owned() }),
@@ -217,13 +217,13 @@ impl Group {
     }
 
     /// Accepts the current member epoch, or, after a lost response, the previous one if the member owns only assigned partitions.
-    fn check_epoch(&self, id: &Arc<str>, beat: &Beat) -> Result<(), Refused> {
+    fn check_epoch(&self, id: &Arc<str>, request: &ConsumerHeartbeat) -> Result<(), Refused> {
         let member = self.members.get(id).ok_or_else(|| unknown(id))?;
-        let has_its_own = || beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
-        if beat.epoch == member.epoch || (beat.epoch == member.epoch_before && beat.epoch < member.epoch && has_its_own()) {
+        let owns_only_assigned = || request.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
+        if request.epoch == member.epoch || (request.epoch == member.epoch_before && request.epoch < member.epoch && owns_only_assigned()) {
             return Ok(());
         }
-        Err(Refused::FencedEpoch { is: member.epoch, said: beat.epoch })
+        Err(Refused::FencedEpoch { current: member.epoch, received: request.epoch })
     }
 
     /// Starts a new epoch and computes its target assignment.
@@ -231,40 +231,40 @@ impl Group {
         // Saturation is safe: reconciliation is driven by the target, even if the epoch no longer changes.
         self.epoch = self.epoch.saturating_add(1);
         self.changed.insert("".into());
-        let targets = share::share(topics, &self.members);
+        let targets = assignors::assign(topics, &self.members);
         for ((id, member), target) in self.members.iter_mut().zip(targets) {
             if member.target != target {
                 member.target = target;
                 self.changed.insert(Arc::clone(id));
             }
         }
-        self.weigh();
+        self.estimate_memory();
     }
 
     /// Returns whether every subscribed partition is in the target of exactly one of its subscribers.
-    fn is_sound(&self, topics: &Topics) -> bool {
-        let mut meant = BTreeSet::new();
+    fn is_target_valid(&self, topics: &Topics) -> bool {
+        let mut targeted = BTreeSet::new();
         let wanted: BTreeSet<&Arc<str>> = self.members.values().flat_map(|m| &m.topics).collect();
         let all: usize = wanted.iter().filter_map(|topic| topics.get(*topic)).map(|view| view.partitions as usize).sum();
         let each = self.members.values().all(|member| {
             let own: BTreeMap<u64, u32> =
                 member.topics.iter().filter_map(|topic| topics.get(topic)).map(|view| (view.topic_id, view.partitions)).collect();
-            member.target.iter().all(|slot| own.get(&slot.topic_id).is_some_and(|count| slot.partition < *count) && meant.insert(*slot))
+            member.target.iter().all(|slot| own.get(&slot.topic_id).is_some_and(|count| slot.partition < *count) && targeted.insert(*slot))
         });
-        each && meant.len() == all
+        each && targeted.len() == all
     }
 
-    fn weigh(&mut self) {
+    fn estimate_memory(&mut self) {
         self.bytes = self.members.values().map(Member::bytes).sum();
     }
 
     pub(super) fn assignor(&self) -> Assignor {
-        share::preferred(&self.members)
+        assignors::preferred(&self.members)
     }
 
     /// Panics if an invariant is broken.
     pub(in super::super) fn check(&self, topics: &Topics) {
-        assert!(self.is_sound(topics), "every subscribed partition is targeted at exactly one subscriber");
+        assert!(self.is_target_valid(topics), "every subscribed partition is targeted at exactly one subscriber");
         let mut held = 0;
         for (id, member) in &self.members {
             assert!(member.epoch <= self.epoch, "{id} is ahead of its group");
@@ -281,7 +281,7 @@ impl Group {
 }
 
 /// The validated and parsed fields of a heartbeat.
-pub(super) struct Said {
+pub(super) struct ValidatedFields {
     pub(super) names: Option<BTreeSet<Arc<str>>>,
     pub(super) assignor: Option<Assignor>,
 }

@@ -1,8 +1,8 @@
 //! One member of a KIP-848 group, and the reconciliation of its assignment with its target.
 
 use super::{
-    asked::{Beat, Slot},
-    share::Assignor,
+    requests::{ConsumerHeartbeat, Slot},
+    assignors::Assignor,
 };
 use crate::coordinator::SESSION_MS_MAX;
 use std::{
@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Epoch of a static member that has left temporarily.
-pub(super) const AWAY: i32 = -2;
+pub(super) const STATIC_LEAVE: i32 = -2;
 /// Fixed memory overhead of a member, in bytes.
 const MEMBER_BYTES: usize = 1_024;
 /// Memory per subscribed topic, excluding its name, in bytes.
@@ -57,20 +57,20 @@ pub(in super::super) struct Member {
 
 impl Member {
     /// Updates the member from a heartbeat. Returns whether its subscription or assignor changed.
-    pub(super) fn update(&mut self, beat: &Beat, names: Option<BTreeSet<Arc<str>>>, assignor: Option<Assignor>) -> bool {
-        self.client_id.clone_from(&beat.client_id);
-        self.host.clone_from(&beat.host);
-        if beat.rack.is_some() {
-            self.rack.clone_from(&beat.rack);
+    pub(super) fn update(&mut self, request: &ConsumerHeartbeat, names: Option<BTreeSet<Arc<str>>>, assignor: Option<Assignor>) -> bool {
+        self.client_id.clone_from(&request.client_id);
+        self.host.clone_from(&request.host);
+        if request.rack.is_some() {
+            self.rack.clone_from(&request.rack);
         }
-        if let Some(timeout_ms) = beat.rebalance_timeout_ms {
+        if let Some(timeout_ms) = request.rebalance_timeout_ms {
             self.rebalance_timeout_ms = timeout_ms.clamp(1, SESSION_MS_MAX);
         }
         let before = (self.names.clone(), self.regex.clone(), self.assignor);
         if let Some(names) = names {
             self.names = names;
         }
-        if let Some(regex) = &beat.regex {
+        if let Some(regex) = &request.regex {
             self.regex = Some(regex.clone()).filter(|regex| !regex.is_empty());
         }
         if assignor.is_some() {
@@ -98,15 +98,15 @@ impl Member {
             self.revoke_by_ms = None;
             changed = true;
         }
-        let give_up: BTreeSet<Slot> = self.assigned.difference(&self.target).copied().collect();
-        if !give_up.is_empty() {
-            self.assigned.retain(|slot| !give_up.contains(slot));
-            self.granted.retain(|slot| !give_up.contains(slot));
-            if owns(&give_up) {
-                self.revoking = give_up;
+        let to_revoke: BTreeSet<Slot> = self.assigned.difference(&self.target).copied().collect();
+        if !to_revoke.is_empty() {
+            self.assigned.retain(|slot| !to_revoke.contains(slot));
+            self.granted.retain(|slot| !to_revoke.contains(slot));
+            if owns(&to_revoke) {
+                self.revoking = to_revoke;
                 return true;
             }
-            for slot in &give_up {
+            for slot in &to_revoke {
                 owners.remove(slot);
             }
             changed = true;
@@ -133,8 +133,8 @@ impl Member {
     }
 
     /// Returns whether the member has reached its target.
-    pub(super) fn is_settled(&self, epoch: i32) -> bool {
-        (self.epoch == epoch || self.epoch == AWAY) && self.revoking.is_empty() && self.assigned == self.target
+    pub(super) fn is_reconciled(&self, epoch: i32) -> bool {
+        (self.epoch == epoch || self.epoch == STATIC_LEAVE) && self.revoking.is_empty() && self.assigned == self.target
     }
 
     /// Returns the estimated memory use, in bytes.

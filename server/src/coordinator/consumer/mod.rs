@@ -9,29 +9,29 @@
 //! - `subscription`: resolution of subscriptions
 //! - `stored`: the record format
 
-mod asked;
+mod requests;
 mod group;
 mod member;
-mod share;
+mod assignors;
 mod stored;
 mod subscription;
 #[cfg(test)]
 mod tests;
 
-pub use asked::{Beat, Beaten, Described, DescribedMember, Parts, Slot, by_topic};
+pub use requests::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Described, DescribedMember, Parts, Slot, by_topic};
 
 pub(super) use group::Group;
 pub(super) use stored::{StoredEpoch, StoredMember};
 
 use super::{
-    Coordinator, Expired, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT, TOPICS_PER_MEMBER_MAX, classic::Leaver,
+    Coordinator, Expired, MEMBERS_PER_GROUP_MAX, NAME_BYTES_MAX, SESSION_MS_DEFAULT, TOPICS_PER_MEMBER_MAX, classic::LeavingMember,
     classic::Refused, pattern, records,
 };
 use crate::keyed::{BadRecord, Record};
-use group::{LEAVE, Said, unknown};
-use member::AWAY;
+use group::{LEAVE, ValidatedFields, unknown};
+use member::STATIC_LEAVE;
 use millpond_wire::messages::{MemberInfo, TopicPartitions};
-use share::Assignor;
+use assignors::Assignor;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -54,38 +54,38 @@ pub(super) type Changed = (String, Arc<str>);
 
 impl Coordinator {
     /// Handles ConsumerGroupHeartbeat, including joins and leaves. A member without an id gets `new_id`.
-    pub fn beat_consumer(&mut self, now_ms: u64, mut beat: Beat, new_id: String) -> Result<Beaten, Refused> {
-        let said = self.check_beat(&beat)?;
-        if beat.member.is_empty() {
-            beat.member = new_id;
+    pub fn heartbeat_consumer(&mut self, now_ms: u64, mut request: ConsumerHeartbeat, new_id: String) -> Result<ConsumerHeartbeatResponse, Refused> {
+        let validated = self.validate_heartbeat(&request)?;
+        if request.member.is_empty() {
+            request.member = new_id;
         }
-        if self.groups.contains_key(&beat.group) || self.classic.contains_key(&beat.group) {
-            return Err(Refused::Inconsistent { is: String::new() });
+        if self.groups.contains_key(&request.group) || self.classic.contains_key(&request.group) {
+            return Err(Refused::Inconsistent { protocol_type: String::new() });
         }
-        let known = self.consumer.get(&beat.group);
-        let is_new = known.is_none_or(|group| !group.members.contains_key(&*beat.member));
-        if known.is_none() && beat.epoch != 0 {
-            return Err(unknown(&beat.member));
+        let known = self.consumer.get(&request.group);
+        let is_new = known.is_none_or(|group| !group.members.contains_key(&*request.member));
+        if known.is_none() && request.epoch != 0 {
+            return Err(unknown(&request.member));
         }
-        if is_new && beat.epoch == 0 {
-            self.check_room(known.map(|group| group.members.len()))?;
+        if is_new && request.epoch == 0 {
+            self.check_capacity(known.map(|group| group.members.len()))?;
         }
-        if (is_new || beat.names.is_some() || beat.regex.is_some()) && self.bytes_left() == 0 {
-            return Err(self.full_of_bytes().into());
+        if (is_new || request.names.is_some() || request.regex.is_some()) && self.bytes_left() == 0 {
+            return Err(self.memory_limit_error().into());
         }
-        let group = self.consumer.entry(beat.group.clone()).or_default();
-        let beaten = if [LEAVE, AWAY].contains(&beat.epoch) {
-            group.leave(&beat, &self.topics).map(|()| Beaten {
-                member: beat.member.clone(),
-                epoch: beat.epoch,
+        let group = self.consumer.entry(request.group.clone()).or_default();
+        let response = if [LEAVE, STATIC_LEAVE].contains(&request.epoch) {
+            group.leave(&request, &self.topics).map(|()| ConsumerHeartbeatResponse {
+                member: request.member.clone(),
+                epoch: request.epoch,
                 heartbeat_ms: 0,
                 assigned: None,
             })
         } else {
-            group.beat(now_ms, &beat, said, &self.topics)
+            group.heartbeat(now_ms, &request, validated, &self.topics)
         };
-        self.note(&beat.group);
-        beaten
+        self.queue_changes(&request.group);
+        response
     }
 
     /// Writes all queued changes of Kafka groups and transactions by passing batches to `put`. A batch that `put` rejects stays queued for the next call.
@@ -153,17 +153,17 @@ impl Coordinator {
     /// Validates the member of an offset fetch for a KIP-848 group. Always succeeds for other group types.
     pub fn check_member(&self, group: &str, member: &str, epoch: i32) -> Result<(), Refused> {
         match self.consumer.get(group) {
-            Some(group) if !member.is_empty() || epoch >= 0 => group.knows(member, epoch),
+            Some(group) if !member.is_empty() || epoch >= 0 => group.validate_member(member, epoch),
             _ => Ok(()),
         }
     }
 
     /// Removes members at an administrator's request. Returns `None` unless the group is a KIP-848 group.
-    pub(super) fn remove_consumers(&mut self, name: &str, who: &[Leaver]) -> Option<Vec<Result<(), Refused>>> {
+    pub(super) fn remove_consumers(&mut self, name: &str, leaving: &[LeavingMember]) -> Option<Vec<Result<(), Refused>>> {
         let group = self.consumer.get_mut(name)?;
         let mut gone = Vec::new();
         let mut results = Vec::new();
-        for one in who {
+        for one in leaving {
             let id = match &one.instance {
                 Some(instance) => group.instances.get(instance).filter(|id| one.member.is_empty() || ***id == *one.member),
                 None => group.members.get_key_value(&*one.member).map(|(id, _)| id),
@@ -171,7 +171,7 @@ impl Coordinator {
             results.push(id.map(|id| gone.push(Arc::clone(id))).ok_or_else(|| unknown(&one.member)));
         }
         group.remove(&gone, &self.topics);
-        self.note(name);
+        self.queue_changes(name);
         Some(results)
     }
 
@@ -184,7 +184,7 @@ impl Coordinator {
             let overdue = group.overdue(now_ms);
             group.remove(&overdue, &self.topics);
             expired.extend(overdue.iter().map(|id| Expired { group: name.clone(), member: id.to_string() }));
-            self.note(&name);
+            self.queue_changes(&name);
         }
         expired
     }
@@ -196,13 +196,13 @@ impl Coordinator {
             if let Some(group) = self.consumer.get_mut(&name) {
                 group.topics_changed(&self.topics);
             }
-            self.note(&name);
+            self.queue_changes(&name);
         }
     }
 
     /// Applies a group epoch record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_epoch(&mut self, name: String, stored: Option<StoredEpoch>) {
-        if self.was_told_topics {
+        if self.is_loaded {
             return;
         }
         match stored {
@@ -213,66 +213,66 @@ impl Coordinator {
 
     /// Applies a member record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_member(&mut self, key: &[u8], name: String, id: &str, stored: Option<StoredMember>) -> Result<(), BadRecord> {
-        if self.was_told_topics {
+        if self.is_loaded {
             return Ok(());
         }
-        let unclear = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid partition list in a member record");
-        let member = stored.map(|stored| stored.read_back().ok_or_else(unclear)).transpose()?;
+        let corrupt = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid partition list in a member record");
+        let member = stored.map(|stored| stored.restore().ok_or_else(corrupt)).transpose()?;
         if member.is_some() || self.consumer.contains_key(&name) {
-            self.consumer.entry(name).or_default().read_back(id, member);
+            self.consumer.entry(name).or_default().restore_member(id, member);
         }
         Ok(())
     }
 
     /// Queues the group's changes for writing, and removes the group if it is empty.
-    fn note(&mut self, name: &str) {
+    fn queue_changes(&mut self, name: &str) {
         let Some(group) = self.consumer.get_mut(name) else { return };
         let changed = std::mem::take(&mut group.changed);
         if group.members.is_empty() {
             self.consumer.remove(name);
             if !changed.is_empty() {
-                self.note_left(name);
+                self.note_emptied(name);
             }
         }
         self.consumer_changed.extend(changed.into_iter().map(|id| (name.to_owned(), id)));
     }
 
     /// Validates the heartbeat fields that do not depend on group state.
-    fn check_beat(&self, beat: &Beat) -> Result<Said, Refused> {
+    fn validate_heartbeat(&self, request: &ConsumerHeartbeat) -> Result<ValidatedFields, Refused> {
         let is_name = |name: &str| (1..=NAME_BYTES_MAX).contains(&name.len());
-        if !is_name(&beat.group) {
+        if !is_name(&request.group) {
             return Err(Refused::GroupName);
         }
         let invalid = |what| Err(Refused::Invalid { what });
-        let texts = [Some(&beat.client_id), beat.rack.as_ref(), beat.instance.as_ref(), Some(&beat.member)];
+        let texts = [Some(&request.client_id), request.rack.as_ref(), request.instance.as_ref(), Some(&request.member)];
         if texts.into_iter().flatten().any(|text| text.len() > NAME_BYTES_MAX) {
             return Err(Refused::TooLong { what: "an id or a name", max: NAME_BYTES_MAX });
         }
-        match beat.epoch {
-            0 if beat.rebalance_timeout_ms.is_none() => return invalid("the rebalance timeout is required when joining"),
-            0 if beat.owned.as_ref().is_some_and(|owned| !owned.is_empty()) => return invalid("the owned partitions must be empty when joining"),
-            0 if beat.names.is_none() && beat.regex.is_none() => return invalid("topic names or a regular expression are required when joining"),
-            AWAY if beat.instance.is_none() => return invalid("member epoch -2 requires an instance id"),
-            AWAY | LEAVE | 1.. if beat.member.is_empty() => return invalid("the member id is required"),
-            AWAY..=i32::MAX => {}
+        match request.epoch {
+            0 if request.rebalance_timeout_ms.is_none() => return invalid("the rebalance timeout is required when joining"),
+            0 if request.owned.as_ref().is_some_and(|owned| !owned.is_empty()) => return invalid("the owned partitions must be empty when joining"),
+            0 if request.names.is_none() && request.regex.is_none() => return invalid("topic names or a regular expression are required when joining"),
+            STATIC_LEAVE if request.instance.is_none() => return invalid("member epoch -2 requires an instance id"),
+            STATIC_LEAVE | LEAVE | 1.. if request.member.is_empty() => return invalid("the member id is required"),
+            STATIC_LEAVE..=i32::MAX => {}
             _ => return invalid("the member epoch must be an assigned epoch, 0, -1 or -2"),
         }
-        if [&beat.instance, &beat.rack].into_iter().flatten().any(String::is_empty) {
+        if [&request.instance, &request.rack].into_iter().flatten().any(String::is_empty) {
             return invalid("the instance id and the rack id must not be empty");
         }
-        let names = beat.names.as_deref().unwrap_or_default();
+        let names = request.names.as_deref().unwrap_or_default();
         if names.len() > TOPICS_PER_MEMBER_MAX || names.iter().map(String::len).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Refused::TooLong { what: "the list of topics", max: NAMES_BYTES_MAX });
         }
         if names.iter().any(|name| !is_name(name)) {
             return invalid("a topic name must be 1 to 255 bytes long");
         }
-        if let Some(regex) = beat.regex.as_deref().filter(|regex| !regex.is_empty()) {
-            pattern::whole(regex)?;
+        if let Some(regex) = request.regex.as_deref().filter(|regex| !regex.is_empty()) {
+            pattern::compile_anchored(regex)?;
         }
-        let assignor = beat.assignor.as_deref().map(|name| Assignor::named(name).ok_or_else(|| Refused::Assignor { said: name.into() }));
-        let names = beat.names.as_ref().map(|names| names.iter().map(|name| self.interned(name)).collect());
-        Ok(Said { names, assignor: assignor.transpose()? })
+        let assignor = request.assignor.as_deref().map(|name| Assignor::named(name).ok_or_else(|| Refused::Assignor { requested: name.into() }));
+        let names = request.names.as_ref().map(|names| names.iter().map(|name| self.interned(name)).collect());
+        Ok(ValidatedFields { names, assignor: assignor.transpose()? })
     }
 
     /// Groups partitions by topic name, omitting deleted topics.
@@ -307,7 +307,7 @@ impl Group {
     }
 
     /// Returns the approximate number of members plus owned and target partitions.
-    pub(super) fn parts(&self) -> usize {
+    pub(super) fn entry_count(&self) -> usize {
         self.members.len() + 2 * self.owners.len()
     }
 }

@@ -6,7 +6,7 @@
 //!   | topic id delta | gap after the previous run in the same topic | partition count |
 //! ```
 
-use super::{asked::Slot, member::Member, share::Assignor};
+use super::{requests::Slot, member::Member, assignors::Assignor};
 use prost::Message;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -75,7 +75,7 @@ impl StoredMember {
     }
 
     /// Restores the member; `None` if a partition list is invalid.
-    pub(super) fn read_back(self) -> Option<Member> {
+    pub(super) fn restore(self) -> Option<Member> {
         let assigned = slots(&self.assigned)?;
         let to_go = slots(&self.to_go)?;
         let mut target = slots(&self.to_come)?;

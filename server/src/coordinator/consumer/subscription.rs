@@ -23,7 +23,7 @@ pub(super) fn resolve_with(member: &Member, topics: &Topics, patterns: &mut Patt
         let Patterns(known) = patterns;
         let matching = || {
             // The pattern was validated on receipt. If it no longer compiles, it matches nothing.
-            pattern::whole(regex).map(|regex| topics.keys().filter(|name| regex.is_match(name)).cloned().collect()).unwrap_or_default()
+            pattern::compile_anchored(regex).map(|regex| topics.keys().filter(|name| regex.is_match(name)).cloned().collect()).unwrap_or_default()
         };
         wanted.extend(known.entry(regex.clone()).or_insert_with(matching).iter().cloned());
     }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::coordinator::{
     Refused as NativeRefused, TopicView,
-    tests::{keep, read_back, times},
+    tests::{persist, replay, times},
 };
 use millpond_wire::messages::Position;
 
@@ -9,52 +9,52 @@ mod chaos;
 mod examples;
 
 /// A coordinator, and the log that it is written to.
-struct Seat {
+struct Harness {
     now_ms: u64,
     coordinator: Coordinator,
     log: Vec<Record>,
     topics: BTreeMap<Arc<str>, TopicView>,
-    born: u64,
+    last_id: u64,
 }
 
-impl Seat {
+impl Harness {
     fn new(list: &[(&str, u64, u32)]) -> Self {
-        let mut seat = Self { now_ms: 0, coordinator: Coordinator::new(), log: Vec::new(), topics: BTreeMap::new(), born: 0 };
-        seat.tell(list);
-        seat
+        let mut harness = Self { now_ms: 0, coordinator: Coordinator::new(), log: Vec::new(), topics: BTreeMap::new(), last_id: 0 };
+        harness.set_topics(list);
+        harness
     }
 
     /// Sets the topics, given as (name, id, partition count).
-    fn tell(&mut self, list: &[(&str, u64, u32)]) {
+    fn set_topics(&mut self, list: &[(&str, u64, u32)]) {
         self.topics =
             list.iter().map(|(name, topic_id, n)| (Arc::from(*name), TopicView { topic_id: *topic_id, partitions: *n })).collect();
         self.coordinator.set_topics(self.topics.clone());
-        self.keep();
+        self.persist();
     }
 
     /// Simulates a coordinator failover by replaying the log.
-    fn moves(&mut self) {
-        self.coordinator = read_back(&self.log);
+    fn fail_over(&mut self) {
+        self.coordinator = replay(&self.log);
         self.coordinator.set_topics(self.topics.clone());
-        self.keep();
+        self.persist();
     }
 
-    fn keep(&mut self) {
-        keep(&mut self.coordinator, &mut self.log);
+    fn persist(&mut self) {
+        persist(&mut self.coordinator, &mut self.log);
         self.coordinator.check();
     }
 
-    fn beat(&mut self, beat: &Beat) -> Result<Beaten, Refused> {
-        self.born += 1;
-        let beaten = self.coordinator.beat_consumer(self.now_ms, beat.clone(), format!("born-{}", self.born));
-        self.keep();
-        beaten
+    fn heartbeat(&mut self, request: &ConsumerHeartbeat) -> Result<ConsumerHeartbeatResponse, Refused> {
+        self.last_id += 1;
+        let response = self.coordinator.heartbeat_consumer(self.now_ms, request.clone(), format!("born-{}", self.last_id));
+        self.persist();
+        response
     }
 
     fn wait(&mut self, ms: u64) -> Vec<String> {
         self.now_ms += ms;
         let expired = self.coordinator.expire(self.now_ms);
-        self.keep();
+        self.persist();
         expired.into_iter().map(|gone| gone.member).collect()
     }
 
@@ -64,14 +64,14 @@ impl Seat {
 }
 
 /// A first heartbeat.
-fn join(member: &str, names: &[&str]) -> Beat {
-    Beat {
+fn join(member: &str, names: &[&str]) -> ConsumerHeartbeat {
+    ConsumerHeartbeat {
         group: "g".into(),
         member: member.into(),
         rebalance_timeout_ms: Some(30_000),
         names: Some(names.iter().map(ToString::to_string).collect()),
         owned: Some(BTreeSet::new()),
-        ..Beat::default()
+        ..ConsumerHeartbeat::default()
     }
 }
 

@@ -4,41 +4,41 @@ use super::*;
 use assignor::{Subscriber, assign};
 use proptest::prelude::*;
 
-struct Person {
+struct TestMember {
     topics: BTreeSet<Arc<str>>,
     had: BTreeSet<Part>,
 }
 
-fn run(counts: &BTreeMap<Arc<str>, u32>, people: &[Person]) -> Vec<BTreeSet<Part>> {
-    let members: Vec<_> = people.iter().map(|p| Subscriber { topics: &p.topics, had: &p.had, holds: &p.had }).collect();
+fn run(counts: &BTreeMap<Arc<str>, u32>, consumers: &[TestMember]) -> Vec<BTreeSet<Part>> {
+    let members: Vec<_> = consumers.iter().map(|p| Subscriber { topics: &p.topics, previous: &p.had, holds: &p.had }).collect();
     let out = assign(counts, &members);
     assert_eq!(out, assign(counts, &members), "the assignor is deterministic");
     out
 }
 
 /// Checks that every subscribed partition is assigned to exactly one of its subscribers.
-fn check_complete(counts: &BTreeMap<Arc<str>, u32>, people: &[Person], out: &[BTreeSet<Part>]) {
+fn check_complete(counts: &BTreeMap<Arc<str>, u32>, consumers: &[TestMember], out: &[BTreeSet<Part>]) {
     let mut seen = BTreeSet::new();
-    for (person, parts) in people.iter().zip(out) {
+    for (consumer, parts) in consumers.iter().zip(out) {
         for part in parts {
             assert!(seen.insert(part.clone()), "{part} twice");
-            assert!(person.topics.contains(&part.topic) && part.partition < counts[&part.topic]);
+            assert!(consumer.topics.contains(&part.topic) && part.partition < counts[&part.topic]);
         }
     }
-    let wanted: BTreeSet<&Arc<str>> = people.iter().flat_map(|p| &p.topics).collect();
+    let wanted: BTreeSet<&Arc<str>> = consumers.iter().flat_map(|p| &p.topics).collect();
     let all: u32 = wanted.iter().filter_map(|t| counts.get(*t)).sum();
     assert_eq!(seen.len(), all as usize);
 }
 
 /// Checks that no member has two more partitions than a member reachable by a chain of moves. Uses brute force over members rather than classes.
-fn check_balanced(people: &[Person], out: &[BTreeSet<Part>]) {
-    for start in 0..people.len() {
+fn check_balanced(consumers: &[TestMember], out: &[BTreeSet<Part>]) {
+    for start in 0..consumers.len() {
         let mut reached = BTreeSet::from([start]);
         let mut todo = vec![start];
         while let Some(m) = todo.pop() {
             for part in &out[m] {
-                for (other, person) in people.iter().enumerate() {
-                    if person.topics.contains(&part.topic) && reached.insert(other) {
+                for (other, consumer) in consumers.iter().enumerate() {
+                    if consumer.topics.contains(&part.topic) && reached.insert(other) {
                         todo.push(other);
                     }
                 }
@@ -50,8 +50,8 @@ fn check_balanced(people: &[Person], out: &[BTreeSet<Part>]) {
     }
 }
 
-fn moved(people: &[Person], out: &[BTreeSet<Part>]) -> usize {
-    people.iter().zip(out).map(|(p, now)| p.had.difference(now).count()).sum()
+fn moved(consumers: &[TestMember], out: &[BTreeSet<Part>]) -> usize {
+    consumers.iter().zip(out).map(|(p, now)| p.had.difference(now).count()).sum()
 }
 
 #[test]
@@ -59,19 +59,19 @@ fn moved(people: &[Person], out: &[BTreeSet<Part>]) -> usize {
 fn large_groups_are_assigned_quickly() {
     let counts: BTreeMap<Arc<str>, u32> = (0..100).map(|i| (Arc::from(format!("t{i:03}")), 100)).collect();
     let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();
-    let person = |had| Person { topics: topics.clone(), had };
-    let mut people = vec![person(BTreeSet::new())];
+    let consumer = |had| TestMember { topics: topics.clone(), had };
+    let mut consumers = vec![consumer(BTreeSet::new())];
     for size in [1usize, 2, 100, 500] {
-        while people.len() < size {
-            people.push(person(BTreeSet::new()));
+        while consumers.len() < size {
+            consumers.push(consumer(BTreeSet::new()));
         }
         let begun = std::time::Instant::now();
-        let out = run(&counts, &people);
-        check_complete(&counts, &people, &out);
+        let out = run(&counts, &consumers);
+        check_complete(&counts, &consumers, &out);
         assert!(out.iter().all(|o| o.len().abs_diff(10_000 / size) <= 1));
         assert!(begun.elapsed().as_secs() < 5, "{size} members: {:?}", begun.elapsed());
-        for (person, had) in people.iter_mut().zip(out) {
-            person.had = had;
+        for (consumer, had) in consumers.iter_mut().zip(out) {
+            consumer.had = had;
         }
     }
 }
@@ -86,7 +86,7 @@ proptest! {
     ) {
         let counts: BTreeMap<Arc<str>, u32> = sizes.iter().enumerate().map(|(i, n)| (Arc::from(format!("t{i}")), *n)).collect();
         let topics: BTreeSet<Arc<str>> = counts.keys().cloned().collect();
-        let mut people: Vec<Person> = (0..members).map(|_| Person { topics: topics.clone(), had: BTreeSet::new() }).collect();
+        let mut people: Vec<TestMember> = (0..members).map(|_| TestMember { topics: topics.clone(), had: BTreeSet::new() }).collect();
         let parts = counts.iter().flat_map(|(t, n)| (0..*n).map(|p| Part { topic: Arc::clone(t), partition: p }));
         for (part, owner) in parts.zip(&owners) {
             // Some owners are gone: their partitions are free.
@@ -115,7 +115,7 @@ proptest! {
         owners in prop::collection::vec(0..12usize, 72),
     ) {
         let counts: BTreeMap<Arc<str>, u32> = sizes.iter().enumerate().map(|(i, n)| (Arc::from(format!("t{i}")), *n)).collect();
-        let mut people: Vec<Person> = wants.iter().map(|bits| Person {
+        let mut people: Vec<TestMember> = wants.iter().map(|bits| TestMember {
             topics: (0..6).filter(|t| bits >> t & 1 == 1).map(|t| Arc::from(format!("t{t}"))).collect(),
             had: BTreeSet::new(),
         }).collect();

@@ -16,7 +16,7 @@ struct Client {
     reading: BTreeSet<(String, u32)>,
     /// Revoked partitions whose records are still being processed.
     finishing: BTreeSet<(String, u32)>,
-    heard_ms: u64,
+    last_response_ms: u64,
     next_ms: u64,
     /// Number of the heartbeat that awaits a response.
     waits_for: Option<u64>,
@@ -39,16 +39,16 @@ struct Envelope {
 }
 
 struct World {
-    dice: Dice,
+    rng: TestRng,
     now: u64,
     coordinator: Coordinator,
     clients: Vec<Client>,
-    mail: Vec<Envelope>,
+    in_flight: Vec<Envelope>,
     sent: u64,
     /// Share of messages that are lost, repeated or late: one in this many; 0 for none.
-    bad: u64,
+    fault_one_in: u64,
     /// Partitions that members stopped reading since this was last cleared.
-    given_up: BTreeSet<(String, u32)>,
+    revoked: BTreeSet<(String, u32)>,
 }
 
 impl World {
@@ -56,14 +56,14 @@ impl World {
         let mut coordinator = Coordinator::new();
         coordinator.set_topics(topics(list));
         Self {
-            dice: Dice(seed | 1),
+            rng: TestRng(seed | 1),
             now: 0,
             coordinator,
             clients: Vec::new(),
-            mail: Vec::new(),
+            in_flight: Vec::new(),
             sent: 0,
-            bad: 0,
-            given_up: BTreeSet::new(),
+            fault_one_in: 0,
+            revoked: BTreeSet::new(),
         }
     }
 
@@ -76,18 +76,18 @@ impl World {
             topics: topics.iter().map(|t| (*t).to_owned()).collect(),
             reading: BTreeSet::new(),
             finishing: BTreeSet::new(),
-            heard_ms: self.now,
+            last_response_ms: self.now,
             next_ms: self.now,
             waits_for: None,
         });
     }
 
     fn post(&mut self, client: usize, number: u64, what: Result<GroupHeartbeat, Result<GroupHeartbeatReply, Code>>) {
-        let bad = self.bad > 0;
-        let copies = if bad && self.dice.one_in(self.bad) { self.dice.roll(3) } else { 1 };
+        let bad = self.fault_one_in > 0;
+        let copies = if bad && self.rng.one_in(self.fault_one_in) { self.rng.roll(3) } else { 1 };
         for _ in 0..copies {
-            let late = if bad && self.dice.one_in(self.bad) { self.dice.roll(2 * SESSION_MS) } else { self.dice.roll(30) };
-            self.mail.push(Envelope { at_ms: self.now + late, client, number, what: what.clone() });
+            let late = if bad && self.rng.one_in(self.fault_one_in) { self.rng.roll(2 * SESSION_MS) } else { self.rng.roll(30) };
+            self.in_flight.push(Envelope { at_ms: self.now + late, client, number, what: what.clone() });
         }
     }
 
@@ -119,11 +119,11 @@ impl World {
     fn tick(&mut self) {
         self.now += TICK_MS;
         for i in 0..self.clients.len() {
-            self.live(i);
+            self.step_client(i);
         }
         let mut due: Vec<Envelope> = Vec::new();
-        for e in std::mem::take(&mut self.mail) {
-            if e.at_ms <= self.now { due.push(e) } else { self.mail.push(e) }
+        for e in std::mem::take(&mut self.in_flight) {
+            if e.at_ms <= self.now { due.push(e) } else { self.in_flight.push(e) }
         }
         due.sort_by_key(|e| (e.at_ms, e.number));
         for e in due {
@@ -132,29 +132,29 @@ impl World {
                     let reply = self.coordinator.heartbeat(self.now, "host", &beat).map_err(|r| r.code());
                     self.post(e.client, e.number, Err(reply));
                 }
-                Err(reply) => self.hear(e.client, e.number, reply),
+                Err(reply) => self.receive(e.client, e.number, reply),
             }
-            self.watch();
+            self.check_exclusive();
         }
         self.coordinator.expire(self.now);
         self.coordinator.check();
-        self.watch();
+        self.check_exclusive();
     }
 
     /// Runs one step of a client: session timeout, revocations and heartbeats.
-    fn live(&mut self, i: usize) {
+    fn step_client(&mut self, i: usize) {
         let now = self.now;
         let c = &mut self.clients[i];
         if !c.alive {
             return;
         }
         // Its session began before the coordinator's did, so it stops first.
-        if c.epoch != 0 && now >= c.heard_ms + SESSION_MS - TICK_MS {
+        if c.epoch != 0 && now >= c.last_response_ms + SESSION_MS - TICK_MS {
             c.forget();
         }
         let mut at_once = false;
-        if !c.finishing.is_empty() && (self.bad == 0 || self.dice.one_in(3)) {
-            self.given_up.append(&mut c.finishing);
+        if !c.finishing.is_empty() && (self.fault_one_in == 0 || self.rng.one_in(3)) {
+            self.revoked.append(&mut c.finishing);
             at_once = true;
         }
         let retry = c.waits_for.is_some() && now >= c.next_ms + 1_000;
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    fn hear(&mut self, i: usize, number: u64, reply: Result<GroupHeartbeatReply, Code>) {
+    fn receive(&mut self, i: usize, number: u64, reply: Result<GroupHeartbeatReply, Code>) {
         let c = &mut self.clients[i];
         if !c.alive || c.waits_for != Some(number) {
             return;
@@ -173,7 +173,7 @@ impl World {
         c.waits_for = None;
         match reply {
             Ok(reply) => {
-                c.heard_ms = self.now;
+                c.last_response_ms = self.now;
                 c.next_ms = self.now + u64::from(reply.heartbeat_ms);
                 c.epoch = reply.member_epoch;
                 let assigned = flat(&reply.assigned);
@@ -194,7 +194,7 @@ impl World {
     }
 
     /// Checks that no partition has two consumers.
-    fn watch(&self) {
+    fn check_exclusive(&self) {
         let mut readers = BTreeMap::new();
         for c in &self.clients {
             for part in c.reading.iter().chain(&c.finishing) {
@@ -206,8 +206,8 @@ impl World {
     }
 
     /// Runs on a good network until nothing changes any more.
-    fn settle(&mut self) {
-        self.bad = 0;
+    fn converge(&mut self) {
+        self.fault_one_in = 0;
         for _ in 0..(4 * SESSION_MS / TICK_MS) {
             self.tick();
         }
@@ -233,7 +233,7 @@ fn pick(world: &mut World) -> Option<usize> {
     if alive.is_empty() {
         return None;
     }
-    Some(alive[world.dice.roll(alive.len() as u64) as usize])
+    Some(alive[world.rng.roll(alive.len() as u64) as usize])
 }
 
 /// Makes hundreds of changes on a faulty network, then checks that the group converges to a complete, balanced assignment.
@@ -242,11 +242,11 @@ fn chaos(seed: u64, mixed: bool) {
     for _ in 0..30 {
         world.join(ALL);
     }
-    world.bad = 4;
+    world.fault_one_in = 4;
     for _ in 0..300 {
-        match world.dice.roll(10) {
+        match world.rng.roll(10) {
             0..=2 if world.loads().len() < 50 => {
-                let wants = if mixed { &ALL[world.dice.roll(4) as usize..] } else { ALL };
+                let wants = if mixed { &ALL[world.rng.roll(4) as usize..] } else { ALL };
                 world.join(wants);
             }
             3 if world.loads().len() > 1 => {
@@ -262,18 +262,18 @@ fn chaos(seed: u64, mixed: bool) {
                 }
             }
             5 => {
-                let grown = 50 + world.dice.roll(2) as u32;
+                let grown = 50 + world.rng.roll(2) as u32;
                 let list = [("a", 120), ("b", grown), ("c", 29), ("d", 1)];
-                world.coordinator.set_topics(topics(&list[..3 + world.dice.roll(2) as usize]));
+                world.coordinator.set_topics(topics(&list[..3 + world.rng.roll(2) as usize]));
             }
             _ => {}
         }
-        for _ in 0..world.dice.roll(20) {
+        for _ in 0..world.rng.roll(20) {
             world.tick();
         }
     }
     world.coordinator.set_topics(topics(TOPICS));
-    world.settle();
+    world.converge();
     let loads = world.loads();
     if !mixed {
         assert_eq!(world.owners().len(), 200, "every partition is read");
@@ -295,10 +295,10 @@ fn single_membership_change_moves_minimal_partitions() {
     for _ in 0..20 {
         world.join(ALL);
     }
-    world.settle();
+    world.converge();
     for round in 0..30 {
         let before = world.owners();
-        world.given_up.clear();
+        world.revoked.clear();
         let had = world.loads();
         let victim = pick(&mut world).filter(|_| world.loads().len() > 2);
         let lost = match (round % 3, victim) {
@@ -318,13 +318,13 @@ fn single_membership_change_moves_minimal_partitions() {
                 0
             }
         };
-        world.settle();
+        world.converge();
         let after = world.owners();
         assert_eq!(after.len(), 200);
         let moved = before.iter().filter(|(p, owner)| after[*p] != **owner).count();
         let must = if lost > 0 { lost } else { 200 / (had.len() + 1) };
         assert_eq!(moved, must, "round {round}");
-        for part in &world.given_up {
+        for part in &world.revoked {
             assert_ne!(before[part], after[part], "{part:?} was revoked although it did not move");
         }
     }

@@ -8,7 +8,7 @@ fn with(list: &[(&str, u32)]) -> Coordinator {
     c
 }
 
-fn beat(member: &str, epoch: i64, wants: &[&str], owned: &[(&str, u32)]) -> GroupHeartbeat {
+fn heartbeat(member: &str, epoch: i64, wants: &[&str], owned: &[(&str, u32)]) -> GroupHeartbeat {
     GroupHeartbeat {
         group: "g".into(),
         member_id: member.into(),
@@ -20,8 +20,8 @@ fn beat(member: &str, epoch: i64, wants: &[&str], owned: &[(&str, u32)]) -> Grou
     }
 }
 
-fn said(c: &mut Coordinator, now: u64, beat: &GroupHeartbeat) -> (i64, Vec<(String, u32)>) {
-    let reply = c.heartbeat(now, "host", beat).expect("accepted");
+fn send(c: &mut Coordinator, now: u64, request: &GroupHeartbeat) -> (i64, Vec<(String, u32)>) {
+    let reply = c.heartbeat(now, "host", request).expect("accepted");
     c.check();
     (reply.member_epoch, flat(&reply.assigned).into_iter().collect())
 }
@@ -35,7 +35,7 @@ fn position(partition: u32, offset: u64) -> Position {
 }
 
 fn commit(member: &str, epoch: i64, positions: Vec<Position>) -> CommitOffsets {
-    CommitOffsets { group: "g".into(), member_id: member.into(), member_epoch: epoch, positions, sequence: 0, committer: 0 }
+    CommitOffsets { group: "g".into(), member_id: member.into(), member_epoch: epoch, offsets: positions, sequence: 0, committer: 0 }
 }
 
 fn apply(c: &mut Coordinator, records: &[Record]) {
@@ -52,49 +52,49 @@ fn code(refused: Result<impl Sized, Refused>) -> Code {
 #[test]
 fn partition_moves_only_after_revocation_is_acknowledged() {
     let mut c = with(&[("t", 2)]);
-    let (a1, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
+    let (a1, got) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
     assert_eq!(got, [t(0), t(1)]);
-    let (b1, got) = said(&mut c, 10, &beat("b", 0, &["t"], &[]));
+    let (b1, got) = send(&mut c, 10, &heartbeat("b", 0, &["t"], &[]));
     assert_eq!(got, [], "a may own both");
-    let waits = c.heartbeat(11, "host", &beat("b", b1, &["t"], &[])).expect("accepted").heartbeat_ms;
+    let waits = c.heartbeat(11, "host", &heartbeat("b", b1, &["t"], &[])).expect("accepted").heartbeat_ms;
     assert_eq!(u64::from(waits), HEARTBEAT_WAITING_MS);
 
-    let (a2, got) = said(&mut c, 20, &beat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
+    let (a2, got) = send(&mut c, 20, &heartbeat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
     assert_eq!(got, [t(0)]);
     assert!(a2 > a1);
-    assert_eq!(said(&mut c, 30, &beat("b", b1, &["t"], &[])).1, [], "a has not acknowledged the revocation");
+    assert_eq!(send(&mut c, 30, &heartbeat("b", b1, &["t"], &[])).1, [], "a has not acknowledged the revocation");
     // A delayed heartbeat from a: it reports no partitions, but with an old epoch.
-    assert_eq!(said(&mut c, 31, &beat("a", a1, &["t"], &[])), (a2, vec![t(0)]));
-    assert_eq!(said(&mut c, 32, &beat("b", b1, &["t"], &[])).1, [], "an old epoch proves nothing");
+    assert_eq!(send(&mut c, 31, &heartbeat("a", a1, &["t"], &[])), (a2, vec![t(0)]));
+    assert_eq!(send(&mut c, 32, &heartbeat("b", b1, &["t"], &[])).1, [], "an old epoch proves nothing");
 
-    assert_eq!(said(&mut c, 40, &beat("a", a2, &["t"], &[("t", 0)])), (a2, vec![t(0)]));
-    let (b2, got) = said(&mut c, 50, &beat("b", b1, &["t"], &[]));
+    assert_eq!(send(&mut c, 40, &heartbeat("a", a2, &["t"], &[("t", 0)])), (a2, vec![t(0)]));
+    let (b2, got) = send(&mut c, 50, &heartbeat("b", b1, &["t"], &[]));
     assert_eq!(got, [t(1)]);
     assert_eq!(c.list().groups[0].state, "stable");
-    let stable = c.heartbeat(60, "host", &beat("b", b2, &["t"], &[("t", 1)])).expect("accepted");
+    let stable = c.heartbeat(60, "host", &heartbeat("b", b2, &["t"], &[("t", 1)])).expect("accepted");
     assert_eq!((stable.member_epoch, u64::from(stable.heartbeat_ms)), (b2, HEARTBEAT_MS));
 }
 
 #[test]
 fn lost_response_is_repeated_and_counts_as_owned() {
     let mut c = with(&[("t", 1)]);
-    let (a1, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    assert_eq!(said(&mut c, 1, &beat("a", 0, &["t"], &[])), (a1, got), "a retried join gets the same response");
-    assert_eq!(said(&mut c, 2, &beat("b", 0, &["t"], &[])).1, [], "a may have received the first response");
+    let (a1, got) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    assert_eq!(send(&mut c, 1, &heartbeat("a", 0, &["t"], &[])), (a1, got), "a retried join gets the same response");
+    assert_eq!(send(&mut c, 2, &heartbeat("b", 0, &["t"], &[])).1, [], "a may have received the first response");
 }
 
 #[test]
 fn expired_members_lose_partitions_and_are_fenced() {
     let mut c = with(&[("t", 1)]);
-    let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    let (b1, _) = said(&mut c, 5_000, &beat("b", 0, &["t"], &[]));
+    let (a1, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    let (b1, _) = send(&mut c, 5_000, &heartbeat("b", 0, &["t"], &[]));
     assert!(c.expire(9_999).is_empty());
     assert_eq!(c.expire(10_000), [Expired { group: "g".into(), member: "a".into() }]);
     c.check();
-    assert_eq!(said(&mut c, 10_001, &beat("b", b1, &["t"], &[])).1, [t(0)]);
-    assert_eq!(code(c.heartbeat(10_002, "host", &beat("a", a1, &["t"], &[("t", 0)]))), Code::UnknownMember);
+    assert_eq!(send(&mut c, 10_001, &heartbeat("b", b1, &["t"], &[])).1, [t(0)]);
+    assert_eq!(code(c.heartbeat(10_002, "host", &heartbeat("a", a1, &["t"], &[("t", 0)]))), Code::UnknownMember);
     assert_eq!(code(c.commit(1, &commit("a", a1, vec![position(0, 5)]))), Code::UnknownMember);
-    let (a2, _) = said(&mut c, 10_003, &beat("a", 0, &["t"], &[]));
+    let (a2, _) = send(&mut c, 10_003, &heartbeat("a", 0, &["t"], &[]));
     assert!(a2 > a1, "epochs are never reused");
     assert_eq!(c.expire(99_999).len(), 2);
     assert!(c.list().groups.is_empty(), "a group without members and offsets is removed");
@@ -104,16 +104,16 @@ fn expired_members_lose_partitions_and_are_fenced() {
 #[test]
 fn commit_from_earlier_ownership_is_fenced() {
     let mut c = with(&[("t", 2)]);
-    let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    let (b1, _) = said(&mut c, 1, &beat("b", 0, &["t"], &[]));
-    let (a2, _) = said(&mut c, 2, &beat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
-    said(&mut c, 3, &beat("a", a2, &["t"], &[("t", 0)]));
-    let (b2, got) = said(&mut c, 4, &beat("b", b1, &["t"], &[]));
+    let (a1, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    let (b1, _) = send(&mut c, 1, &heartbeat("b", 0, &["t"], &[]));
+    let (a2, _) = send(&mut c, 2, &heartbeat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
+    send(&mut c, 3, &heartbeat("a", a2, &["t"], &[("t", 0)]));
+    let (b2, got) = send(&mut c, 4, &heartbeat("b", b1, &["t"], &[]));
     assert_eq!(got, [t(1)]);
     let kept = c.commit(1, &commit("b", b2, vec![position(1, 12)])).expect("accepted").records;
     apply(&mut c, &kept);
-    said(&mut c, 5, &beat("b", -1, &["t"], &[]));
-    let (a3, got) = said(&mut c, 6, &beat("a", a2, &["t"], &[("t", 0)]));
+    send(&mut c, 5, &heartbeat("b", -1, &["t"], &[]));
+    let (a3, got) = send(&mut c, 6, &heartbeat("a", a2, &["t"], &[("t", 0)]));
     assert_eq!(got, [t(0), t(1)]);
     for late in [a1, a2] {
         let commit = c.commit(1, &commit("a", late, vec![position(0, 3), position(1, 11)])).expect("it is a member");
@@ -127,85 +127,85 @@ fn commit_from_earlier_ownership_is_fenced() {
 #[test]
 fn member_that_never_revokes_is_removed() {
     let mut c = with(&[("t", 1)]);
-    let (mut a, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    (a, _) = said(&mut c, 1, &beat("a", a, &["u"], &[("t", 0)]));
+    let (mut a, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    (a, _) = send(&mut c, 1, &heartbeat("a", a, &["u"], &[("t", 0)]));
     let mut now = 1;
     while c.expire(now).is_empty() {
         now += 1_000;
         assert!(now < 2 * REVOKE_MS_MAX, "it is still there");
         if c.list().groups[0].members > 0 && now <= REVOKE_MS_MAX {
-            said(&mut c, now, &beat("a", a, &["u"], &[("t", 0)]));
+            send(&mut c, now, &heartbeat("a", a, &["u"], &[("t", 0)]));
         }
     }
     assert!(now >= REVOKE_MS_MAX);
-    assert_eq!(code(c.heartbeat(now, "host", &beat("a", a, &["u"], &[]))), Code::UnknownMember);
+    assert_eq!(code(c.heartbeat(now, "host", &heartbeat("a", a, &["u"], &[]))), Code::UnknownMember);
 }
 
 #[test]
 fn stale_and_impossible_epochs_are_fenced() {
     let mut c = with(&[("t", 4)]);
-    let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    said(&mut c, 1, &beat("b", 0, &["t"], &[]));
-    let (a2, _) = said(&mut c, 2, &beat("a", a1, &["t"], &[]));
-    said(&mut c, 3, &beat("a", a2, &["t"], &[]));
-    assert_eq!(code(c.heartbeat(4, "host", &beat("a", a1, &["t"], &[]))), Code::FencedMember);
-    assert_eq!(code(c.heartbeat(4, "host", &beat("a", a2 + 9, &["t"], &[]))), Code::FencedMember);
-    assert_eq!(code(c.heartbeat(4, "host", &beat("x", 7, &["t"], &[]))), Code::UnknownMember);
-    assert_eq!(code(c.heartbeat(4, "host", &beat("a", -7, &["t"], &[]))), Code::InvalidArgument);
+    let (a1, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    send(&mut c, 1, &heartbeat("b", 0, &["t"], &[]));
+    let (a2, _) = send(&mut c, 2, &heartbeat("a", a1, &["t"], &[]));
+    send(&mut c, 3, &heartbeat("a", a2, &["t"], &[]));
+    assert_eq!(code(c.heartbeat(4, "host", &heartbeat("a", a1, &["t"], &[]))), Code::FencedMember);
+    assert_eq!(code(c.heartbeat(4, "host", &heartbeat("a", a2 + 9, &["t"], &[]))), Code::FencedMember);
+    assert_eq!(code(c.heartbeat(4, "host", &heartbeat("x", 7, &["t"], &[]))), Code::UnknownMember);
+    assert_eq!(code(c.heartbeat(4, "host", &heartbeat("a", -7, &["t"], &[]))), Code::InvalidArgument);
     c.check();
 }
 
 #[test]
 fn leaving_frees_at_once_and_may_be_repeated() {
     let mut c = with(&[("t", 1)]);
-    let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    let (b1, _) = said(&mut c, 1, &beat("b", 0, &["t"], &[]));
-    assert_eq!(said(&mut c, 2, &beat("a", -1, &[], &[])).0, -1);
-    assert_eq!(said(&mut c, 3, &beat("b", b1, &["t"], &[])).1, [t(0)]);
-    assert_eq!(said(&mut c, 4, &beat("a", -1, &[], &[])).0, -1);
-    assert_eq!(code(c.heartbeat(5, "host", &beat("a", a1, &["t"], &[]))), Code::UnknownMember);
+    let (a1, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    let (b1, _) = send(&mut c, 1, &heartbeat("b", 0, &["t"], &[]));
+    assert_eq!(send(&mut c, 2, &heartbeat("a", -1, &[], &[])).0, -1);
+    assert_eq!(send(&mut c, 3, &heartbeat("b", b1, &["t"], &[])).1, [t(0)]);
+    assert_eq!(send(&mut c, 4, &heartbeat("a", -1, &[], &[])).0, -1);
+    assert_eq!(code(c.heartbeat(5, "host", &heartbeat("a", a1, &["t"], &[]))), Code::UnknownMember);
 }
 
 #[test]
 fn assignment_follows_topic_changes() {
     let mut c = with(&[]);
-    let (a, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
+    let (a, got) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
     assert_eq!(got, []);
     c.set_topics(topics(&[("t", 1)]));
-    let (a, got) = said(&mut c, 1, &beat("a", a, &["t"], &[]));
+    let (a, got) = send(&mut c, 1, &heartbeat("a", a, &["t"], &[]));
     assert_eq!(got, [t(0)]);
     c.set_topics(topics(&[("t", 3)]));
-    let (a, got) = said(&mut c, 2, &beat("a", a, &["t"], &[("t", 0)]));
+    let (a, got) = send(&mut c, 2, &heartbeat("a", a, &["t"], &[("t", 0)]));
     assert_eq!(got, [t(0), t(1), t(2)]);
     let before = c.describe(&DescribeGroup { group: "g".into() }).expect("there").epoch;
     c.set_topics(topics(&[("t", 3), ("u", 1)]));
     let after = c.describe(&DescribeGroup { group: "g".into() }).expect("there").epoch;
     assert_eq!(before, after, "an unsubscribed topic does not change the epoch");
     c.set_topics(topics(&[]));
-    assert_eq!(said(&mut c, 3, &beat("a", a, &["t"], &[("t", 0)])).1, []);
+    assert_eq!(send(&mut c, 3, &heartbeat("a", a, &["t"], &[("t", 0)])).1, []);
 }
 
 #[test]
 fn members_commit_only_owned_partitions() {
     let mut c = with(&[("t", 2)]);
-    let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
-    let (b1, _) = said(&mut c, 1, &beat("b", 0, &["t"], &[]));
+    let (a1, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    let (b1, _) = send(&mut c, 1, &heartbeat("b", 0, &["t"], &[]));
     let plan = c.commit(1, &commit("a", a1, vec![position(0, 7), position(1, 8), position(2, 9)])).expect("accepted");
     assert_eq!(plan.records.len(), 2);
     let failures: Vec<_> = plan.reply.failures.iter().map(|f| (f.position, f.failure.clone().map(|f| f.code))).collect();
     assert_eq!(failures, [(2, Some(Code::UnknownTopic as i32))]);
     let all = FetchOffsets { group: "g".into(), partitions: vec![] };
-    assert!(c.fetch_offsets(&all).positions.is_empty(), "a commit is invisible until it is applied");
+    assert!(c.fetch_offsets(&all).offsets.is_empty(), "a commit is invisible until it is applied");
     apply(&mut c, &plan.records);
-    assert_eq!(c.fetch_offsets(&all).positions, [position(0, 7), position(1, 8)]);
+    assert_eq!(c.fetch_offsets(&all).offsets, [position(0, 7), position(1, 8)]);
     let one = FetchOffsets { partitions: vec![TopicPartitions { topic: "t".into(), partitions: vec![1, 5] }], ..all.clone() };
-    assert_eq!(c.fetch_offsets(&one).positions, [position(1, 8)]);
+    assert_eq!(c.fetch_offsets(&one).offsets, [position(1, 8)]);
 
     // After a has revoked t-1, it cannot commit for it.
-    let (a2, _) = said(&mut c, 2, &beat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
+    let (a2, _) = send(&mut c, 2, &heartbeat("a", a1, &["t"], &[("t", 0), ("t", 1)]));
     let late = c.commit(1, &commit("a", a1, vec![position(1, 9)])).expect("accepted");
     assert!(late.reply.failures.is_empty(), "it may still own it");
-    said(&mut c, 3, &beat("a", a2, &["t"], &[("t", 0)]));
+    send(&mut c, 3, &heartbeat("a", a2, &["t"], &[("t", 0)]));
     // A commit with an older sequence number is rejected; a retry with the same one is accepted.
     let counted = |sequence, offset| CommitOffsets { sequence, ..commit("a", a2, vec![position(0, offset)]) };
     for (sequence, kept) in [(5, 1), (4, 0), (5, 1), (6, 1)] {
@@ -254,28 +254,28 @@ fn delayed_non_member_commit_is_ignored() {
 #[test]
 fn commit_from_earlier_membership_is_fenced() {
     let mut c = with(&[("t", 1)]);
-    let (a1, _) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
+    let (a1, _) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
     assert_eq!(c.expire(10_000).len(), 1);
-    let (a2, _) = said(&mut c, 10_001, &beat("a", 0, &["t"], &[]));
+    let (a2, _) = send(&mut c, 10_001, &heartbeat("a", 0, &["t"], &[]));
     assert_eq!(code(c.commit(1, &commit("a", a1, vec![position(0, 5)]))), Code::FencedMember);
-    let (a3, _) = said(&mut c, 10_002, &beat("a", a2, &["t", "u"], &[("t", 0)]));
+    let (a3, _) = send(&mut c, 10_002, &heartbeat("a", a2, &["t", "u"], &[("t", 0)]));
     assert_eq!(a3, a2, "the assignment is unchanged");
     assert_eq!(c.commit(1, &commit("a", a2, vec![position(0, 6)])).expect("it is a member by this epoch").records.len(), 1);
     // The assignment grows. A commit in flight still belongs to the same membership.
     c.set_topics(topics(&[("t", 1), ("u", 1)]));
-    let (a4, _) = said(&mut c, 10_003, &beat("a", a2, &["t", "u"], &[("t", 0)]));
+    let (a4, _) = send(&mut c, 10_003, &heartbeat("a", a2, &["t", "u"], &[("t", 0)]));
     assert!(a4 > a2);
     assert_eq!(c.commit(1, &commit("a", a2, vec![position(0, 7)])).expect("it is a member by this epoch").records.len(), 1);
 }
 
 #[test]
 fn epochs_from_previous_coordinator_are_fenced() {
-    let lives = [(1, 1_000), (1_000, 1), (7, 7 + (1 << 32))];
-    for (before, after) in lives {
+    let epoch_bases = [(1, 1_000), (1_000, 1), (7, 7 + (1 << 32))];
+    for (before, after) in epoch_bases {
         let start = |epochs| {
             let mut c = Coordinator::with_epochs_after(epochs);
             c.set_topics(topics(&[("t", 1)]));
-            let (epoch, got) = said(&mut c, 0, &beat("a", 0, &["t"], &[]));
+            let (epoch, got) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
             assert_eq!(got, [t(0)]);
             (c, epoch)
         };
@@ -283,7 +283,7 @@ fn epochs_from_previous_coordinator_are_fenced() {
         let (mut c, new) = start(after);
         assert_ne!(old, new);
         assert_eq!(code(c.commit(1, &commit("a", old, vec![position(0, 5)]))), Code::FencedMember);
-        assert_eq!(code(c.heartbeat(1, "host", &beat("a", old, &["t"], &[]))), Code::FencedMember);
+        assert_eq!(code(c.heartbeat(1, "host", &heartbeat("a", old, &["t"], &[]))), Code::FencedMember);
         assert_eq!(c.commit(1, &commit("a", new, vec![position(0, 5)])).expect("it is a member").records.len(), 1);
     }
 }
@@ -300,10 +300,10 @@ fn offsets_survive_restart_but_not_topic_deletion() {
     assert_eq!(again.list().groups[0].state, "empty");
 
     // A topic recreated under the same name is a different topic.
-    let anew: BTreeMap<_, _> = [(Arc::from("t"), TopicView { topic_id: 99, partitions: 2 })].into();
-    let gone = again.set_topics(anew);
+    let recreated: BTreeMap<_, _> = [(Arc::from("t"), TopicView { topic_id: 99, partitions: 2 })].into();
+    let gone = again.set_topics(recreated);
     assert_eq!(gone.len(), 2);
-    assert!(again.fetch_offsets(&all).positions.is_empty());
+    assert!(again.fetch_offsets(&all).offsets.is_empty());
     // Commit for the new topic before the tombstones are written.
     let kept = again.commit(1, &commit("", 0, vec![position(1, 1)])).expect("the group is empty");
     apply(&mut again, &kept.records);
@@ -311,9 +311,9 @@ fn offsets_survive_restart_but_not_topic_deletion() {
     assert_eq!(stale, gone[..1]);
     apply(&mut again, &stale);
     assert!(again.still_stale(&gone).is_empty());
-    assert_eq!(again.fetch_offsets(&all).positions, [position(1, 1)]);
-    let anew: BTreeMap<_, _> = [(Arc::from("t"), TopicView { topic_id: 100, partitions: 2 })].into();
-    let gone = again.set_topics(anew);
+    assert_eq!(again.fetch_offsets(&all).offsets, [position(1, 1)]);
+    let recreated: BTreeMap<_, _> = [(Arc::from("t"), TopicView { topic_id: 100, partitions: 2 })].into();
+    let gone = again.set_topics(recreated);
     apply(&mut again, &gone);
     assert_eq!(code(again.describe(&DescribeGroup { group: "g".into() })), Code::UnknownGroup);
 
@@ -336,7 +336,7 @@ fn offsets_survive_restart_but_not_topic_deletion() {
 fn limits_are_enforced() {
     let mut c = with(&[("t", 1)]);
     let refuse = |c: &mut Coordinator, change: &dyn Fn(&mut GroupHeartbeat)| {
-        let mut b = beat("a", 0, &["t"], &[]);
+        let mut b = heartbeat("a", 0, &["t"], &[]);
         change(&mut b);
         code(c.heartbeat(0, "host", &b))
     };
@@ -345,7 +345,7 @@ fn limits_are_enforced() {
     assert_eq!(refuse(&mut c, &|b| b.topics = vec!["t".into(); 1_001]), Code::InvalidArgument);
     assert_eq!(refuse(&mut c, &|b| b.session_timeout_ms = 10), Code::InvalidArgument);
     for i in 0..MEMBERS_PER_GROUP_MAX {
-        c.heartbeat(0, "host", &beat(&format!("m{i}"), 0, &["t"], &[])).expect("below the limit");
+        c.heartbeat(0, "host", &heartbeat(&format!("m{i}"), 0, &["t"], &[])).expect("below the limit");
     }
     assert_eq!(refuse(&mut c, &|_| {}), Code::Overloaded);
     let mut long = position(0, 1);
@@ -380,10 +380,10 @@ fn leader_epoch_is_optional_in_offset_records() {
     // Offset 7, and the topic's id.
     c.apply(&key(0), Some(&[1, 8, 7, 24, 10])).expect("it is read");
     c.apply(&key(1), Some(&[1, 8, 8, 24, 10, 48, 6])).expect("it is read");
-    let told = |c: &Coordinator| c.readable_positions("g").map(|p| (p.partition, p.offset, p.leader_epoch)).collect::<Vec<_>>();
-    assert_eq!(told(&c), [(0, 7, None), (1, 8, Some(3))]);
+    let fetched = |c: &Coordinator| c.readable_offsets("g").map(|p| (p.partition, p.offset, p.leader_epoch)).collect::<Vec<_>>();
+    assert_eq!(fetched(&c), [(0, 7, None), (1, 8, Some(3))]);
     let new = Position { leader_epoch: Some(4), ..position(0, 9) };
     let records = c.commit(1, &commit("", 0, vec![new])).expect("the group is empty").records;
     apply(&mut c, &records);
-    assert_eq!(told(&c), [(0, 9, Some(4)), (1, 8, Some(3))]);
+    assert_eq!(fetched(&c), [(0, 9, Some(4)), (1, 8, Some(3))]);
 }

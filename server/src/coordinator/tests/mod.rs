@@ -22,14 +22,14 @@ fn unflat(parts: &BTreeSet<(String, u32)>) -> Vec<TopicPartitions> {
 }
 
 /// Builds a new coordinator by replaying the log.
-pub(super) fn read_back(log: &[Record]) -> Coordinator {
+pub(super) fn replay(log: &[Record]) -> Coordinator {
     let mut coordinator = Coordinator::new();
     put(&mut coordinator, log);
     coordinator
 }
 
 /// Writes the coordinator's queued changes to the log and applies them.
-pub(super) fn keep(coordinator: &mut Coordinator, log: &mut Vec<Record>) {
+pub(super) fn persist(coordinator: &mut Coordinator, log: &mut Vec<Record>) {
     let mut written = Vec::new();
     let kept = coordinator.write_changed(|records| {
         written.extend(records);
@@ -49,13 +49,13 @@ pub(super) fn put(coordinator: &mut Coordinator, written: &[Record]) {
 
 /// Returns both clocks set to `ms`.
 pub(super) fn times(ms: u64) -> transactions::Times {
-    transactions::Times { mono_ms: ms, wall_ms: ms as i64, is_certain: true }
+    transactions::Times { mono_ms: ms, wall_ms: ms as i64, is_wall_trusted: true }
 }
 
 /// A seeded xorshift generator.
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct TestRng(pub(super) u64);
 
-impl Dice {
+impl TestRng {
     pub(super) fn roll(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

@@ -12,13 +12,13 @@ mod stored;
 mod tests;
 mod transaction;
 
-pub use transaction::{State, Who};
+pub use transaction::{State, ProducerIdAndEpoch};
 
 pub(super) use stored::StoredTransaction;
 pub(super) use transaction::Transaction;
 
 use super::{
-    Coordinator, NAME_BYTES_MAX, Part, position_bytes,
+    Coordinator, NAME_BYTES_MAX, Part, offset_bytes,
     records::{self, Pending, PendingKey},
     to_wire,
 };
@@ -35,7 +35,7 @@ const RECORD_BYTES_MAX: usize = 256 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The request is complete. Holds the producer id and epoch to use from now on.
-    Is(Who),
+    Done(ProducerIdAndEpoch),
     /// The caller must retry with an unused producer id.
     NeedsId,
     /// A transaction is being completed. The caller must retry afterwards.
@@ -46,7 +46,7 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
     /// Producer id and epoch for the markers.
-    pub who: Who,
+    pub producer: ProducerIdAndEpoch,
     /// The transaction number.
     pub number: u32,
     /// `true` to commit, `false` to abort.
@@ -61,7 +61,7 @@ pub struct Ending {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DescribedTransaction {
     /// The producer.
-    pub who: Who,
+    pub producer: ProducerIdAndEpoch,
     /// The transaction state.
     pub state: State,
     /// Time after which an open transaction is aborted, in ms.
@@ -80,14 +80,14 @@ pub struct Times {
     /// Since 1970.
     pub wall_ms: i64,
     /// Whether the nodes agree on `wall_ms`. If not, nothing expires by wall-clock time.
-    pub is_certain: bool,
+    pub is_wall_trusted: bool,
 }
 
 impl Times {
     /// Returns the timestamp from which retention counts. It is 0 while the wall clock is not trusted; retention then starts once it is.
     #[must_use]
-    pub fn kept_since_ms(self) -> i64 {
-        if self.is_certain { self.wall_ms } else { 0 }
+    pub fn retention_start_ms(self) -> i64 {
+        if self.is_wall_trusted { self.wall_ms } else { 0 }
     }
 }
 
@@ -100,7 +100,7 @@ impl Coordinator {
         now: Times,
         id: &str,
         timeout_ms: u32,
-        known: Option<Who>,
+        known: Option<ProducerIdAndEpoch>,
         fresh: Option<u64>,
     ) -> Result<Step, Refusal> {
         if id.is_empty() || id.len() > NAME_BYTES_MAX {
@@ -109,10 +109,10 @@ impl Coordinator {
         if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
             return Err(Refusal::Timeout);
         }
-        if let Some(is) = self.transactions.get_mut(id) {
-            let before = is.clone();
-            let done = is.init(timeout_ms, known, fresh);
-            let changed = *is != before;
+        if let Some(txn) = self.transactions.get_mut(id) {
+            let before = txn.clone();
+            let done = txn.init(timeout_ms, known, fresh);
+            let changed = *txn != before;
             self.note_transaction(id, now, changed);
             return done;
         }
@@ -123,7 +123,7 @@ impl Coordinator {
         let Some(fresh) = fresh else { return Ok(Step::NeedsId) };
         self.transactions.insert(id.to_owned(), Transaction::new((fresh, 0), timeout_ms));
         self.note_transaction(id, now, true);
-        Ok(Step::Is((fresh, 0)))
+        Ok(Step::Done((fresh, 0)))
     }
 
     /// Adds partitions and groups to a transaction, or only verifies that it contains them if `add` is false. Returns the transaction number.
@@ -131,7 +131,7 @@ impl Coordinator {
         &mut self,
         now: Times,
         id: &str,
-        who: Who,
+        producer: ProducerIdAndEpoch,
         (partitions, groups): (&[TopicPartitions], &[String]),
         add: bool,
     ) -> Result<u32, Refusal> {
@@ -146,19 +146,19 @@ impl Coordinator {
         if groups.iter().any(|group| group.is_empty() || group.len() > NAME_BYTES_MAX) {
             return Err(Refusal::Invalid);
         }
-        let room = self.bytes_left();
-        let is = self.transactions.get_mut(id).ok_or(Refusal::Producer)?;
+        let bytes_left = self.bytes_left();
+        let txn = self.transactions.get_mut(id).ok_or(Refusal::Producer)?;
         if !add {
-            return is.verify(who, &parts, groups).map(|()| is.number);
+            return txn.verify(producer, &parts, groups).map(|()| txn.number);
         }
-        if room == 0 {
+        if bytes_left == 0 {
             return Err(Refusal::Full);
         }
-        if is.record_bytes() + transaction::record_bytes(parts.keys(), groups) > RECORD_BYTES_MAX {
+        if txn.record_bytes() + transaction::record_bytes(parts.keys(), groups) > RECORD_BYTES_MAX {
             return Err(Refusal::Invalid);
         }
-        let changed = is.add(who, &parts, groups, now.wall_ms)?;
-        let number = is.number;
+        let changed = txn.add(producer, &parts, groups, now.wall_ms)?;
+        let number = txn.number;
         self.note_transaction(id, now, changed);
         Ok(number)
     }
@@ -168,15 +168,15 @@ impl Coordinator {
         &mut self,
         now: Times,
         id: &str,
-        who: Who,
+        producer: ProducerIdAndEpoch,
         commit: bool,
-        begins_epoch: bool,
+        bumps_epoch: bool,
         fresh: Option<u64>,
     ) -> Result<Step, Refusal> {
-        let is = self.transactions.get_mut(id).ok_or(Refusal::Producer)?;
-        let before = is.clone();
-        let done = is.ask_end(who, commit, begins_epoch, fresh);
-        let changed = *is != before;
+        let txn = self.transactions.get_mut(id).ok_or(Refusal::Producer)?;
+        let before = txn.clone();
+        let done = txn.request_end(producer, commit, bumps_epoch, fresh);
+        let changed = *txn != before;
         self.note_transaction(id, now, changed);
         done
     }
@@ -184,21 +184,21 @@ impl Coordinator {
     /// Returns the markers to write if the transaction is decided but not yet complete.
     #[must_use]
     pub fn ending(&self, id: &str) -> Option<Ending> {
-        let is = self.transactions.get(id).filter(|is| is.state.is_ending())?;
+        let txn = self.transactions.get(id).filter(|txn| txn.state.is_ending())?;
         Some(Ending {
-            who: is.ends_as,
-            number: is.number,
-            commit: is.state == State::PrepareCommit,
-            partitions: is.partitions.clone(),
-            groups: is.groups.clone(),
+            producer: txn.marker_producer,
+            number: txn.number,
+            commit: txn.state == State::PrepareCommit,
+            partitions: txn.partitions.clone(),
+            groups: txn.groups.clone(),
         })
     }
 
     /// Completes a transaction after all its markers have been written.
     pub fn complete_transaction(&mut self, now: Times, id: &str, ended: &Ending) {
-        let is = self.transactions.get_mut(id).filter(|is| is.state.is_ending() && is.number == ended.number && is.ends_as == ended.who);
-        if let Some(is) = is {
-            is.complete();
+        let txn = self.transactions.get_mut(id).filter(|txn| txn.state.is_ending() && txn.number == ended.number && txn.marker_producer == ended.producer);
+        if let Some(txn) = txn {
+            txn.complete();
             self.note_transaction(id, now, true);
         }
     }
@@ -209,16 +209,16 @@ impl Coordinator {
     ///
     /// # Errors
     /// [`Refusal::State`] if the partition is in the producer's ongoing transaction; [`Refusal::Concurrent`] while a transaction of the producer is being completed.
-    pub fn disown_transaction(
+    pub fn reserve_abort_marker(
         &mut self,
         now: Times,
         producer_id: u64,
         (topic, partition): (&str, u32),
         ended: u32,
     ) -> Result<Option<u32>, Refusal> {
-        let is_of = |is: &Transaction| is.who.0 == producer_id || (is.state.is_ending() && is.ends_as.0 == producer_id);
-        let Some((id, is)) = self.transactions.iter_mut().find(|(_, is)| is_of(is)) else { return Ok(None) };
-        let (id, number) = (id.clone(), is.disown(topic, partition, ended)?);
+        let is_of = |txn: &Transaction| txn.producer.0 == producer_id || (txn.state.is_ending() && txn.marker_producer.0 == producer_id);
+        let Some((id, txn)) = self.transactions.iter_mut().find(|(_, txn)| is_of(txn)) else { return Ok(None) };
+        let (id, number) = (id.clone(), txn.reserve_abort_marker(topic, partition, ended)?);
         self.note_transaction(&id, now, true);
         Ok(Some(number))
     }
@@ -226,11 +226,11 @@ impl Coordinator {
     /// Aborts timed-out transactions and expires idle transactional ids. Returns all ids whose transactions await completion.
     pub fn expire_transactions(&mut self, now: Times) -> Vec<String> {
         let mut changed = Vec::new();
-        for (id, is) in &mut self.transactions {
-            if is.state == State::Ongoing {
-                let deadline_ms = *is.deadline_ms.get_or_insert(now.mono_ms.saturating_add(is.timeout_ms.into()));
+        for (id, txn) in &mut self.transactions {
+            if txn.state == State::Ongoing {
+                let deadline_ms = *txn.deadline_ms.get_or_insert(now.mono_ms.saturating_add(txn.timeout_ms.into()));
                 if deadline_ms <= now.mono_ms {
-                    is.give_up();
+                    txn.abort();
                     changed.push(id.clone());
                 }
             }
@@ -239,19 +239,19 @@ impl Coordinator {
             tracing::info!(transactional_id = id, "transaction timed out, aborting");
             self.note_transaction(id, now, true);
         }
-        if now.is_certain {
+        if now.is_wall_trusted {
             self.expire_ids(now);
         }
-        self.transactions.iter().filter(|(_, is)| is.state.is_ending()).map(|(id, _)| id.clone()).collect()
+        self.transactions.iter().filter(|(_, txn)| txn.state.is_ending()).map(|(id, _)| id.clone()).collect()
     }
 
     fn expire_ids(&mut self, now: Times) {
-        for is in self.transactions.values_mut().filter(|is| is.changed_ms == 0) {
-            is.changed_ms = now.wall_ms;
+        for txn in self.transactions.values_mut().filter(|txn| txn.changed_ms == 0) {
+            txn.changed_ms = now.wall_ms;
         }
         let oldest_ms = now.wall_ms.saturating_sub(self.retention.transactional_ids_ms);
-        let over = |is: &Transaction| !is.state.is_ending() && is.state != State::Ongoing && is.changed_ms <= oldest_ms;
-        let over: Vec<String> = self.transactions.iter().filter(|(_, is)| over(is)).map(|(id, _)| id.clone()).collect();
+        let over = |txn: &Transaction| !txn.state.is_ending() && txn.state != State::Ongoing && txn.changed_ms <= oldest_ms;
+        let over: Vec<String> = self.transactions.iter().filter(|(_, txn)| over(txn)).map(|(id, _)| id.clone()).collect();
         for id in over {
             self.forget_transaction(&id);
             self.transactions_changed.insert(id);
@@ -267,7 +267,7 @@ impl Coordinator {
     /// Describes all transactional ids.
     #[must_use]
     pub fn all_transactions(&self) -> Vec<(String, DescribedTransaction)> {
-        self.transactions.iter().map(|(id, is)| (id.clone(), described(is))).collect()
+        self.transactions.iter().map(|(id, txn)| (id.clone(), described(txn))).collect()
     }
 
     /// Returns a counter of the transaction markers applied to groups, so that a caller can detect one that arrived since an earlier check.
@@ -308,12 +308,12 @@ impl Coordinator {
     pub(super) fn apply_pending(&mut self, key: PendingKey, value: Option<Pending>) {
         let part = Part { topic: self.interned(&key.topic), partition: key.partition };
         let pending = self.pending.entry(key.group.clone()).or_default();
-        let added = value.as_ref().map_or(0, |pending| position_bytes(&pending.value));
+        let added = value.as_ref().map_or(0, |pending| offset_bytes(&pending.value));
         let replaced = match value {
             Some(value) => pending.insert((part, key.producer_id), value),
             None => pending.remove(&(part, key.producer_id)),
         };
-        self.positions_bytes = self.positions_bytes + added - replaced.as_ref().map_or(0, |pending| position_bytes(&pending.value));
+        self.offsets_bytes = self.offsets_bytes + added - replaced.as_ref().map_or(0, |pending| offset_bytes(&pending.value));
         if pending.is_empty() {
             self.pending.remove(&key.group);
         }
@@ -321,15 +321,15 @@ impl Coordinator {
 
     /// Applies a transaction record during replay. Later records were written here and are already in memory.
     pub(super) fn apply_transaction(&mut self, key: &[u8], id: &str, stored: Option<StoredTransaction>) -> Result<(), BadRecord> {
-        if self.was_told_topics {
+        if self.is_loaded {
             return Ok(());
         }
         self.forget_transaction(id);
         if let Some(stored) = stored {
-            let unclear = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid transaction record");
-            let is = stored.read_back().ok_or_else(unclear)?;
-            self.transactions.insert(id.to_owned(), is);
-            self.weigh_transaction(id);
+            let corrupt = || BadRecord::new(crate::catalog::OFFSETS, key, "invalid transaction record");
+            let txn = stored.restore().ok_or_else(corrupt)?;
+            self.transactions.insert(id.to_owned(), txn);
+            self.update_transaction_bytes(id);
         }
         Ok(())
     }
@@ -350,35 +350,35 @@ impl Coordinator {
         if !changed {
             return;
         }
-        if let Some(is) = self.transactions.get_mut(id) {
-            is.changed_ms = now.kept_since_ms();
-            if is.state == State::Ongoing {
-                is.deadline_ms.get_or_insert(now.mono_ms.saturating_add(is.timeout_ms.into()));
+        if let Some(txn) = self.transactions.get_mut(id) {
+            txn.changed_ms = now.retention_start_ms();
+            if txn.state == State::Ongoing {
+                txn.deadline_ms.get_or_insert(now.mono_ms.saturating_add(txn.timeout_ms.into()));
             }
         }
         self.transactions_changed.insert(id.to_owned());
-        self.weigh_transaction(id);
+        self.update_transaction_bytes(id);
     }
 
-    fn weigh_transaction(&mut self, id: &str) {
-        if let Some(is) = self.transactions.get_mut(id) {
-            let before = is.bytes;
-            is.bytes = id.len() + is.weigh();
-            self.transactions_bytes = self.transactions_bytes + is.bytes - before;
+    fn update_transaction_bytes(&mut self, id: &str) {
+        if let Some(txn) = self.transactions.get_mut(id) {
+            let before = txn.bytes;
+            txn.bytes = id.len() + txn.estimate_memory();
+            self.transactions_bytes = self.transactions_bytes + txn.bytes - before;
         }
     }
 
     fn forget_transaction(&mut self, id: &str) {
-        self.transactions_bytes -= self.transactions.remove(id).map_or(0, |is| is.bytes);
+        self.transactions_bytes -= self.transactions.remove(id).map_or(0, |txn| txn.bytes);
     }
 }
 
-fn described(is: &Transaction) -> DescribedTransaction {
+fn described(txn: &Transaction) -> DescribedTransaction {
     DescribedTransaction {
-        who: is.who,
-        state: is.state,
-        timeout_ms: is.timeout_ms,
-        began_ms: if is.state == State::Ongoing || is.state.is_ending() { is.began_ms } else { -1 },
-        partitions: to_wire(is.partitions.keys()),
+        producer: txn.producer,
+        state: txn.state,
+        timeout_ms: txn.timeout_ms,
+        began_ms: if txn.state == State::Ongoing || txn.state.is_ending() { txn.began_ms } else { -1 },
+        partitions: to_wire(txn.partitions.keys()),
     }
 }

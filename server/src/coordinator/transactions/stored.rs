@@ -13,7 +13,7 @@ pub(in super::super) struct StoredTransaction {
     #[prost(sint32, tag = "2")]
     epoch: i32,
     #[prost(message, optional, tag = "3")]
-    before: Option<StoredWho>,
+    before: Option<StoredProducer>,
     #[prost(uint32, tag = "4")]
     timeout_ms: u32,
     #[prost(enumeration = "State", tag = "5")]
@@ -21,7 +21,7 @@ pub(in super::super) struct StoredTransaction {
     #[prost(uint32, tag = "6")]
     number: u32,
     #[prost(message, optional, tag = "7")]
-    ends_as: Option<StoredWho>,
+    ends_as: Option<StoredProducer>,
     #[prost(message, repeated, tag = "8")]
     partitions: Vec<StoredPart>,
     #[prost(string, repeated, tag = "9")]
@@ -33,7 +33,7 @@ pub(in super::super) struct StoredTransaction {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct StoredWho {
+struct StoredProducer {
     #[prost(uint64, tag = "1")]
     producer_id: u64,
     #[prost(sint32, tag = "2")]
@@ -51,45 +51,45 @@ struct StoredPart {
 }
 
 impl StoredTransaction {
-    pub(super) fn new(is: &Transaction) -> Self {
-        let who = |(producer_id, epoch): (u64, i16)| StoredWho { producer_id, epoch: epoch.into() };
+    pub(super) fn new(txn: &Transaction) -> Self {
+        let producer = |(producer_id, epoch): (u64, i16)| StoredProducer { producer_id, epoch: epoch.into() };
         let part =
             |(part, topic_id): (&Part, &u64)| StoredPart { topic: part.topic.to_string(), topic_id: *topic_id, partition: part.partition };
         Self {
-            producer_id: is.who.0,
-            epoch: is.who.1.into(),
-            before: is.before.map(who),
-            timeout_ms: is.timeout_ms,
-            state: is.state.into(),
-            number: is.number,
-            ends_as: is.state.is_ending().then(|| who(is.ends_as)),
-            partitions: is.partitions.iter().map(part).collect(),
-            groups: is.groups.iter().cloned().collect(),
-            began_ms: is.began_ms,
-            changed_ms: is.changed_ms,
+            producer_id: txn.producer.0,
+            epoch: txn.producer.1.into(),
+            before: txn.previous.map(producer),
+            timeout_ms: txn.timeout_ms,
+            state: txn.state.into(),
+            number: txn.number,
+            ends_as: txn.state.is_ending().then(|| producer(txn.marker_producer)),
+            partitions: txn.partitions.iter().map(part).collect(),
+            groups: txn.groups.iter().cloned().collect(),
+            began_ms: txn.began_ms,
+            changed_ms: txn.changed_ms,
         }
     }
 
     /// Restores the transaction; `None` if the record is invalid.
-    pub(super) fn read_back(self) -> Option<Transaction> {
+    pub(super) fn restore(self) -> Option<Transaction> {
         let epoch = |epoch: i32| i16::try_from(epoch).ok().filter(|epoch| *epoch >= 0);
-        let who = |who: Option<StoredWho>| match who {
-            Some(who) => epoch(who.epoch).map(|epoch| Some((who.producer_id, epoch))),
+        let producer = |producer: Option<StoredProducer>| match producer {
+            Some(producer) => epoch(producer.epoch).map(|epoch| Some((producer.producer_id, epoch))),
             None => Some(None),
         };
         let part = |part: StoredPart| (Part { topic: Arc::from(part.topic), partition: part.partition }, part.topic_id);
         let state = State::try_from(self.state).ok()?;
-        let ends_as = who(self.ends_as)?;
+        let ends_as = producer(self.ends_as)?;
         if state.is_ending() && ends_as.is_none() {
             return None;
         }
         Some(Transaction {
-            who: (self.producer_id, epoch(self.epoch)?),
-            before: who(self.before)?,
+            producer: (self.producer_id, epoch(self.epoch)?),
+            previous: producer(self.before)?,
             timeout_ms: self.timeout_ms,
             state,
             number: self.number,
-            ends_as: ends_as.unwrap_or_default(),
+            marker_producer: ends_as.unwrap_or_default(),
             partitions: self.partitions.into_iter().map(part).collect(),
             groups: self.groups.into_iter().collect(),
             began_ms: self.began_ms,

@@ -56,20 +56,20 @@ impl State {
 }
 
 /// A producer id and epoch.
-pub type Who = (u64, i16);
+pub type ProducerIdAndEpoch = (u64, i16);
 
 /// State of one transactional id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct Transaction {
-    pub(super) who: Who,
+    pub(super) producer: ProducerIdAndEpoch,
     /// Producer id and epoch that requested the last epoch bump, kept to recognize a retry.
-    pub(super) before: Option<Who>,
+    pub(super) previous: Option<ProducerIdAndEpoch>,
     pub(super) timeout_ms: u32,
     pub(super) state: State,
     /// Counts the transactions of a producer id, from 1 on; 0 before the first.
     pub(super) number: u32,
     /// Producer id and epoch for the markers of the transaction being completed.
-    pub(super) ends_as: Who,
+    pub(super) marker_producer: ProducerIdAndEpoch,
     /// The partitions in the transaction, with their topic ids.
     pub(super) partitions: BTreeMap<Part, u64>,
     pub(super) groups: BTreeSet<String>,
@@ -83,24 +83,24 @@ pub(in super::super) struct Transaction {
 }
 
 impl Transaction {
-    pub(super) fn new(who: Who, timeout_ms: u32) -> Self {
-        Self { who, timeout_ms, ..Self::default() }
+    pub(super) fn new(producer: ProducerIdAndEpoch, timeout_ms: u32) -> Self {
+        Self { producer, timeout_ms, ..Self::default() }
     }
 
     /// Handles InitProducerId. `known` is the producer id and epoch that the client sent, and `fresh` an unused producer id, if available.
-    pub(super) fn init(&mut self, timeout_ms: u32, known: Option<Who>, fresh: Option<u64>) -> Result<Step, Refusal> {
-        if let Some(known) = known.filter(|known| *known != self.who) {
+    pub(super) fn init(&mut self, timeout_ms: u32, known: Option<ProducerIdAndEpoch>, fresh: Option<u64>) -> Result<Step, Refusal> {
+        if let Some(known) = known.filter(|known| *known != self.producer) {
             return match self.state {
-                _ if self.before != Some(known) => Err(Refusal::Fenced),
+                _ if self.previous != Some(known) => Err(Refusal::Fenced),
                 State::PrepareCommit | State::PrepareAbort => Ok(Step::Wait),
-                _ => Ok(Step::Is(self.who)),
+                _ => Ok(Step::Done(self.producer)),
             };
         }
         match self.state {
             State::PrepareCommit | State::PrepareAbort => return Ok(Step::Wait),
             State::Ongoing => {
                 // Abort the open transaction and fence its producer.
-                self.end(false, (self.who.0, self.who.1.saturating_add(1)), known);
+                self.end(false, (self.producer.0, self.producer.1.saturating_add(1)), known);
                 return Ok(Step::Wait);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {}
@@ -109,36 +109,36 @@ impl Transaction {
             return Ok(Step::NeedsId);
         }
         (self.timeout_ms, self.state) = (timeout_ms, State::Empty);
-        Ok(Step::Is(self.who))
+        Ok(Step::Done(self.producer))
     }
 
     /// Bumps the epoch, or switches to the id `fresh` if the epochs are exhausted. Returns `false` if `fresh` is needed but missing.
-    fn next_epoch(&mut self, before: Option<Who>, fresh: Option<u64>) -> bool {
-        let next = match (self.who.1 < EPOCH_MAX, fresh) {
-            (true, _) => (self.who.0, self.who.1 + 1),
+    fn next_epoch(&mut self, before: Option<ProducerIdAndEpoch>, fresh: Option<u64>) -> bool {
+        let next = match (self.producer.1 < EPOCH_MAX, fresh) {
+            (true, _) => (self.producer.0, self.producer.1 + 1),
             (false, Some(fresh)) => (fresh, 0),
             (false, None) => return false,
         };
-        if next.0 != self.who.0 {
+        if next.0 != self.producer.0 {
             self.number = 0;
         }
-        (self.who, self.before) = (next, before);
+        (self.producer, self.previous) = (next, before);
         true
     }
 
-    fn end(&mut self, commit: bool, ends_as: Who, before: Option<Who>) {
+    fn end(&mut self, commit: bool, marker_producer: ProducerIdAndEpoch, before: Option<ProducerIdAndEpoch>) {
         self.state = if commit { State::PrepareCommit } else { State::PrepareAbort };
-        self.ends_as = ends_as;
-        if ends_as.1 != self.who.1 {
-            (self.who, self.before) = (ends_as, before);
+        self.marker_producer = marker_producer;
+        if marker_producer.1 != self.producer.1 {
+            (self.producer, self.previous) = (marker_producer, before);
         }
         self.deadline_ms = None;
     }
 
-    fn check(&self, who: Who) -> Result<(), Refusal> {
-        if who.0 != self.who.0 {
+    fn check(&self, producer: ProducerIdAndEpoch) -> Result<(), Refusal> {
+        if producer.0 != self.producer.0 {
             Err(Refusal::Producer)
-        } else if who.1 != self.who.1 {
+        } else if producer.1 != self.producer.1 {
             Err(Refusal::Fenced)
         } else {
             Ok(())
@@ -146,8 +146,8 @@ impl Transaction {
     }
 
     /// Adds partitions and groups, starting a transaction if none is open. Returns whether anything changed.
-    pub(super) fn add(&mut self, who: Who, partitions: &BTreeMap<Part, u64>, groups: &[String], now_ms: i64) -> Result<bool, Refusal> {
-        self.check(who)?;
+    pub(super) fn add(&mut self, producer: ProducerIdAndEpoch, partitions: &BTreeMap<Part, u64>, groups: &[String], now_ms: i64) -> Result<bool, Refusal> {
+        self.check(producer)?;
         if self.state.is_ending() {
             return Err(Refusal::Concurrent);
         }
@@ -157,7 +157,7 @@ impl Transaction {
             self.partitions.clear();
             self.groups.clear();
             // From here on, an EndTxn cannot be a retry for the previous transaction.
-            self.before = None;
+            self.previous = None;
         } else if self.has(partitions, groups) {
             return Ok(false);
         }
@@ -171,8 +171,8 @@ impl Transaction {
     }
 
     /// Verifies that the open transaction contains all these partitions and groups.
-    pub(super) fn verify(&self, who: Who, partitions: &BTreeMap<Part, u64>, groups: &[String]) -> Result<(), Refusal> {
-        self.check(who)?;
+    pub(super) fn verify(&self, producer: ProducerIdAndEpoch, partitions: &BTreeMap<Part, u64>, groups: &[String]) -> Result<(), Refusal> {
+        self.check(producer)?;
         match self.state {
             State::Ongoing if self.has(partitions, groups) => Ok(()),
             State::PrepareCommit | State::PrepareAbort => Err(Refusal::Concurrent),
@@ -181,35 +181,35 @@ impl Transaction {
     }
 
     /// Handles EndTxn. `bumps_epoch` is set for protocol version 2.
-    pub(super) fn ask_end(&mut self, who: Who, commit: bool, begins_epoch: bool, fresh: Option<u64>) -> Result<Step, Refusal> {
-        if begins_epoch && self.before == Some(who) && self.state != State::Empty && self.state != State::Ongoing {
-            return self.ask_again(commit);
+    pub(super) fn request_end(&mut self, producer: ProducerIdAndEpoch, commit: bool, bumps_epoch: bool, fresh: Option<u64>) -> Result<Step, Refusal> {
+        if bumps_epoch && self.previous == Some(producer) && self.state != State::Empty && self.state != State::Ongoing {
+            return self.retry_end(commit);
         }
-        self.check(who)?;
+        self.check(producer)?;
         match self.state {
-            State::Ongoing if !begins_epoch => self.end(commit, who, None),
+            State::Ongoing if !bumps_epoch => self.end(commit, producer, None),
             State::Ongoing => {
-                let ends_as = (who.0, who.1.saturating_add(1));
-                if ends_as.1 > EPOCH_MAX && fresh.is_none() {
+                let marker_producer = (producer.0, producer.1.saturating_add(1));
+                if marker_producer.1 > EPOCH_MAX && fresh.is_none() {
                     return Ok(Step::NeedsId);
                 }
-                self.end(commit, ends_as, Some(who));
-                if let Some(fresh) = fresh.filter(|_| ends_as.1 > EPOCH_MAX) {
-                    self.who = (fresh, 0);
+                self.end(commit, marker_producer, Some(producer));
+                if let Some(fresh) = fresh.filter(|_| marker_producer.1 > EPOCH_MAX) {
+                    self.producer = (fresh, 0);
                 }
             }
-            State::PrepareCommit | State::PrepareAbort if begins_epoch => return Err(Refusal::Concurrent),
-            State::Empty if !begins_epoch => return Err(Refusal::State),
-            _ if !begins_epoch => return self.ask_again(commit),
+            State::PrepareCommit | State::PrepareAbort if bumps_epoch => return Err(Refusal::Concurrent),
+            State::Empty if !bumps_epoch => return Err(Refusal::State),
+            _ if !bumps_epoch => return self.retry_end(commit),
             // Aborting an empty transaction only bumps the epoch.
             _ if !commit => {
-                if !self.next_epoch(Some(who), fresh) {
+                if !self.next_epoch(Some(producer), fresh) {
                     return Ok(Step::NeedsId);
                 }
                 self.state = State::CompleteAbort;
                 self.partitions.clear();
                 self.groups.clear();
-                return Ok(Step::Is(self.who));
+                return Ok(Step::Done(self.producer));
             }
             _ => return Err(Refusal::State),
         }
@@ -217,15 +217,15 @@ impl Transaction {
     }
 
     /// Handles a retried EndTxn, which must request the outcome already decided.
-    fn ask_again(&self, commit: bool) -> Result<Step, Refusal> {
+    fn retry_end(&self, commit: bool) -> Result<Step, Refusal> {
         if matches!(self.state, State::PrepareCommit | State::CompleteCommit) != commit {
             return Err(Refusal::State);
         }
-        Ok(if self.state.is_ending() { Step::Wait } else { Step::Is(self.who) })
+        Ok(if self.state.is_ending() { Step::Wait } else { Step::Done(self.producer) })
     }
 
     /// Reserves a marker number for aborting a hanging transaction, whose records never become part of the current one. `ended` is the number of the producer's last completed transaction in the partition.
-    pub(super) fn disown(&mut self, topic: &str, partition: u32, ended: u32) -> Result<u32, Refusal> {
+    pub(super) fn reserve_abort_marker(&mut self, topic: &str, partition: u32, ended: u32) -> Result<u32, Refusal> {
         let is_open = self.state == State::Ongoing;
         if self.state.is_ending() {
             return Err(Refusal::Concurrent);
@@ -243,9 +243,9 @@ impl Transaction {
     }
 
     /// Aborts an ongoing transaction and fences its producer.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn abort(&mut self) {
         if self.state == State::Ongoing {
-            self.end(false, (self.who.0, self.who.1.saturating_add(1)), None);
+            self.end(false, (self.producer.0, self.producer.1.saturating_add(1)), None);
         }
     }
 
@@ -256,7 +256,7 @@ impl Transaction {
             State::PrepareAbort => State::CompleteAbort,
             other => other,
         };
-        if self.ends_as.0 != self.who.0 {
+        if self.marker_producer.0 != self.producer.0 {
             // Numbering restarts with the new producer id.
             self.number = 0;
         }
@@ -270,7 +270,7 @@ impl Transaction {
     }
 
     /// Returns the estimated memory use, in bytes.
-    pub(super) fn weigh(&self) -> usize {
+    pub(super) fn estimate_memory(&self) -> usize {
         const TRANSACTION_BYTES: usize = 512;
         const PART_BYTES: usize = 96;
         TRANSACTION_BYTES + self.partitions.len() * PART_BYTES + self.groups.iter().map(|group| group.len() + PART_BYTES).sum::<usize>()

@@ -3,8 +3,8 @@
 //! ACLs are stored even without `--authorize`, so that they can be set up before enforcement. ACLs that could never match are rejected: principals that are not users and hosts that are not IP addresses.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded,
     groups::text,
     outcome::{Outcome as _, Refused, of_controller, refused},
     topics::{CHANGE_MAX, change},
@@ -13,7 +13,7 @@ use crate::{
     catalog::{ACLS_PER_CHANGE_MAX, acl_entry},
     kafka::wire::{Request, StrBytes, WireError},
     node::meta::Change,
-    security::acl::{Acl, Filter, Meant, Operation, Pattern, Permission, ResourceType},
+    security::acl::{Acl, Filter, PatternFilter, Operation, Pattern, Permission, ResourceType},
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
@@ -41,29 +41,29 @@ fn forbidden() -> Refused {
 }
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
     front.core.catalog.borrow().acls().len() * ACL_BYTES
 }
 
 /// Handles DescribeAcls.
-pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DescribeAclsRequest = decoded(request)?;
+pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DescribeAclsRequest = decoded(request)?;
     let response = DescribeAclsResponse::default();
     let filter = if front.may_cluster(conn, Operation::Describe) {
         filter(
-            (asked.resource_type_filter, asked.pattern_type_filter, asked.operation, asked.permission_type),
-            [asked.resource_name_filter, asked.principal_filter, asked.host_filter],
+            (req.resource_type_filter, req.pattern_type_filter, req.operation, req.permission_type),
+            [req.resource_name_filter, req.principal_filter, req.host_filter],
         )
     } else {
         Err(forbidden())
     };
     let filter = match filter {
         Ok(filter) => filter,
-        Err(refused) => return answered(request, &response.with_outcome(Err(refused))),
+        Err(refused) => return respond(request, &response.with_outcome(Err(refused))),
     };
-    look_elsewhere(front).await;
+    refresh_catalog(front).await;
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
-    for acl in front.core.catalog.borrow().acls().iter().filter(|acl| filter.means(acl)) {
+    for acl in front.core.catalog.borrow().acls().iter().filter(|acl| filter.matches(acl)) {
         let (resource, pattern) = (acl.resource.number(), acl.pattern.number());
         // ACLs of the same resource are adjacent.
         let is_last = |last: &DescribeAclsResource| {
@@ -73,11 +73,11 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             let next = DescribeAclsResource::default().with_resource_type(resource).with_resource_name(text(&acl.name));
             resources.push(next.with_pattern_type(pattern));
         }
-        let told = AclDescription::default().with_principal(text(&acl.principal)).with_host(text(&acl.host));
-        let told = told.with_operation(acl.operation.number()).with_permission_type(acl.permission.number());
-        resources.last_mut().expect("one was added if there was none").acls.push(told);
+        let entry = AclDescription::default().with_principal(text(&acl.principal)).with_host(text(&acl.host));
+        let entry = entry.with_operation(acl.operation.number()).with_permission_type(acl.permission.number());
+        resources.last_mut().expect("one was added if there was none").acls.push(entry);
     }
-    answered(request, &response.succeeded().with_resources(resources))
+    respond(request, &response.succeeded().with_resources(resources))
 }
 
 /// Builds a filter from the codes of resource type, pattern, operation and permission, and from name, principal and host.
@@ -90,9 +90,9 @@ fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [
     }
     let [name, principal, host] = texts.map(|text| text.map(|text| text.to_string()));
     let pattern = match pattern {
-        ANY => Meant::Any,
-        MATCH => Meant::Match,
-        number => part(number, Pattern::of_number)?.map_or(Meant::Any, Meant::As),
+        ANY => PatternFilter::Any,
+        MATCH => PatternFilter::Match,
+        number => part(number, Pattern::of_number)?.map_or(PatternFilter::Any, PatternFilter::Exact),
     };
     Ok(Filter {
         resource: part(resource, ResourceType::of_number)?,
@@ -106,11 +106,11 @@ fn filter((resource, pattern, operation, permission): (i8, i8, i8, i8), texts: [
 }
 
 /// Handles CreateAcls. Valid ACLs are added in chunks, and each gets its own result.
-pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: CreateAclsRequest = decoded(request)?;
-    let may = front.may_cluster(conn, Operation::Alter);
+pub(super) async fn create<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: CreateAclsRequest = decoded(request)?;
+    let allowed = front.may_cluster(conn, Operation::Alter);
     let mut results: Vec<Result<Acl, Refused>> =
-        asked.creations.iter().map(|creation| if may { wanted(creation) } else { Err(forbidden()) }).collect();
+        req.creations.iter().map(|creation| if allowed { parse_creation(creation) } else { Err(forbidden()) }).collect();
     for some in results.chunks_mut(ACLS_PER_CHANGE_MAX) {
         let add: Vec<_> = some.iter().flatten().map(acl_entry).collect();
         if let Err(failure) = alter(front, AlterAcls { add, remove: Vec::new() }).await {
@@ -118,11 +118,11 @@ pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
             some.iter_mut().filter(|result| result.is_ok()).for_each(|result| *result = Err(why.clone()));
         }
     }
-    let told = |result: Result<Acl, Refused>| AclCreationResult::default().with_outcome(result.map(drop));
-    answered(request, &CreateAclsResponse::default().with_results(results.into_iter().map(told).collect()))
+    let entry = |result: Result<Acl, Refused>| AclCreationResult::default().with_outcome(result.map(drop));
+    respond(request, &CreateAclsResponse::default().with_results(results.into_iter().map(entry).collect()))
 }
 
-fn wanted(creation: &AclCreation) -> Result<Acl, Refused> {
+fn parse_creation(creation: &AclCreation) -> Result<Acl, Refused> {
     fn part<T>(one: Option<T>) -> Result<T, Refused> {
         one.ok_or_else(|| refused(codes::INVALID_REQUEST, "an ACL needs a specific resource type, pattern type, operation and permission"))
     }
@@ -138,7 +138,7 @@ fn wanted(creation: &AclCreation) -> Result<Acl, Refused> {
     acl.checked().map_err(|why| refused(codes::INVALID_REQUEST, why))
 }
 
-async fn alter<R: Rt>(front: &Rc<Front<R>>, wanted: AlterAcls) -> Result<(), Failure> {
+async fn alter<R: Rt>(front: &Rc<Frontend<R>>, wanted: AlterAcls) -> Result<(), Failure> {
     if wanted.add.is_empty() && wanted.remove.is_empty() {
         return Ok(());
     }
@@ -148,46 +148,46 @@ async fn alter<R: Rt>(front: &Rc<Front<R>>, wanted: AlterAcls) -> Result<(), Fai
 }
 
 /// Handles DeleteAcls, applying the filters in order.
-pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DeleteAclsRequest = decoded(request)?;
-    let may = front.may_cluster(conn, Operation::Alter);
-    look_elsewhere(front).await;
+pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DeleteAclsRequest = decoded(request)?;
+    let allowed = front.may_cluster(conn, Operation::Alter);
+    refresh_catalog(front).await;
     // Each deleted ACL is reported only for the first filter that matches it.
     let mut gone: BTreeSet<Acl> = BTreeSet::new();
-    let mut results = Vec::with_capacity(asked.filters.len());
-    for (number, asked) in asked.filters.into_iter().enumerate() {
+    let mut results = Vec::with_capacity(req.filters.len());
+    for (number, req) in req.filters.into_iter().enumerate() {
         front.core.rt.yield_if_needed().await;
         let result = DeleteAclsFilterResult::default();
-        let done = if !may {
+        let done = if !allowed {
             Err(forbidden())
         } else if number >= FILTERS_MAX {
             Err(refused(codes::INVALID_REQUEST, "at most 100 filters are allowed at a time"))
         } else {
-            delete_one(front, asked, &mut gone).await
+            delete_one(front, req, &mut gone).await
         };
         results.push(match done {
             Ok(acls) => result.succeeded().with_matching_acls(acls.iter().map(matching).collect()),
             Err(refused) => result.with_outcome(Err(refused)),
         });
     }
-    answered(request, &DeleteAclsResponse::default().with_filter_results(results))
+    respond(request, &DeleteAclsResponse::default().with_filter_results(results))
 }
 
-async fn delete_one<R: Rt>(front: &Rc<Front<R>>, asked: DeleteAclsFilter, gone: &mut BTreeSet<Acl>) -> Result<Vec<Acl>, Refused> {
+async fn delete_one<R: Rt>(front: &Rc<Frontend<R>>, req: DeleteAclsFilter, gone: &mut BTreeSet<Acl>) -> Result<Vec<Acl>, Refused> {
     let filter = filter(
-        (asked.resource_type_filter, asked.pattern_type_filter, asked.operation, asked.permission_type),
-        [asked.resource_name_filter, asked.principal_filter, asked.host_filter],
+        (req.resource_type_filter, req.pattern_type_filter, req.operation, req.permission_type),
+        [req.resource_name_filter, req.principal_filter, req.host_filter],
     )?;
-    let meant: Vec<Acl> = {
+    let matched: Vec<Acl> = {
         let catalog = front.core.catalog.borrow();
-        catalog.acls().iter().filter(|acl| filter.means(acl) && !gone.contains(acl)).cloned().collect()
+        catalog.acls().iter().filter(|acl| filter.matches(acl) && !gone.contains(acl)).cloned().collect()
     };
-    for some in meant.chunks(ACLS_PER_CHANGE_MAX) {
+    for some in matched.chunks(ACLS_PER_CHANGE_MAX) {
         let wanted = AlterAcls { add: Vec::new(), remove: some.iter().map(acl_entry).collect() };
         alter(front, wanted).await.map_err(|failure| of_controller(&failure))?;
         gone.extend(some.iter().cloned());
     }
-    Ok(meant)
+    Ok(matched)
 }
 
 fn matching(acl: &Acl) -> DeleteAclsMatchingAcl {
@@ -211,15 +211,15 @@ mod tests {
         let all = filter((1, 1, 1, 1), [None, None, None]).expect("whatever there is");
         assert_eq!(all, Filter::default());
         let one = filter((2, 3, 4, 2), [Some(text("t")), Some(text("User:a")), None]).expect("a filter");
-        assert_eq!((one.resource, one.pattern), (Some(ResourceType::Topic), Meant::As(Pattern::Literal)));
+        assert_eq!((one.resource, one.pattern), (Some(ResourceType::Topic), PatternFilter::Exact(Pattern::Literal)));
         assert_eq!((one.operation, one.permission), (Some(Operation::Write), Some(Permission::Deny)));
-        assert_eq!(filter((2, 2, 1, 1), [None, None, None]).expect("a filter").pattern, Meant::Match);
+        assert_eq!(filter((2, 2, 1, 1), [None, None, None]).expect("a filter").pattern, PatternFilter::Match);
         for wrong in [(0, 1, 1, 1), (1, 0, 1, 1), (1, 5, 1, 1), (1, 1, 99, 1), (1, 1, 1, 0), (-1, 1, 1, 1)] {
             assert_eq!(filter(wrong, [None, None, None]).expect_err("refused").0, codes::INVALID_REQUEST);
         }
         let creation = AclCreation::default().with_resource_type(2).with_resource_name(text("t")).with_resource_pattern_type(3);
         let creation = creation.with_principal(text("User:a")).with_host(text("*")).with_operation(3).with_permission_type(3);
-        assert_eq!(wanted(&creation).map(|acl| acl.operation), Ok(Operation::Read));
+        assert_eq!(parse_creation(&creation).map(|acl| acl.operation), Ok(Operation::Read));
         for wrong in [
             creation.clone().with_resource_type(1),
             creation.clone().with_resource_pattern_type(2),
@@ -227,7 +227,7 @@ mod tests {
             creation.clone().with_permission_type(1),
             creation.clone().with_principal(text("a")),
         ] {
-            assert_eq!(wanted(&wrong).expect_err("refused").0, codes::INVALID_REQUEST);
+            assert_eq!(parse_creation(&wrong).expect_err("refused").0, codes::INVALID_REQUEST);
         }
     }
 }

@@ -82,7 +82,7 @@ pub(super) const STALE_MEMBER_EPOCH: i16 = 113;
 const INVALID_REGULAR_EXPRESSION: i16 = 128;
 
 /// Whether the code means that the client's leader or leader epoch is stale.
-pub(super) fn is_of_a_leader(code: i16) -> bool {
+pub(super) fn is_stale_leader(code: i16) -> bool {
     [NOT_LEADER_OR_FOLLOWER, FENCED_LEADER_EPOCH].contains(&code)
 }
 
@@ -171,7 +171,7 @@ pub(super) fn of_refused(refused: &Refused) -> i16 {
         Refused::Rebalance => REBALANCE_IN_PROGRESS,
         Refused::Fenced { .. } => FENCED_INSTANCE_ID,
         Refused::Inconsistent { .. } => INCONSISTENT_GROUP_PROTOCOL,
-        Refused::NameGiven { .. } => MEMBER_ID_REQUIRED,
+        Refused::MemberIdRequired { .. } => MEMBER_ID_REQUIRED,
         Refused::SessionTimeout { .. } => INVALID_SESSION_TIMEOUT,
         Refused::TooLong { .. } | Refused::Invalid { .. } => INVALID_REQUEST,
         Refused::FencedEpoch { .. } => FENCED_MEMBER_EPOCH,
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn transient_coordinator_failures_are_retriable() {
         for code in [Code::NotOwner, Code::Unavailable, Code::Overloaded, Code::DiskFull, Code::Outdated, Code::MaybeDone] {
-            let told = of_coordinator(&Failure::new(code, "transient", "retry"));
+            let mapped = of_coordinator(&Failure::new(code, "transient", "retry"));
             assert!(
-                [NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS].contains(&told),
-                "{code:?} maps to {told}"
+                [NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS].contains(&mapped),
+                "{code:?} maps to {mapped}"
             );
         }
     }

@@ -1,8 +1,8 @@
 //! Leader epochs (KIP-320), which are Raft terms, and OffsetForLeaderEpoch.
 
 use super::{
-    super::{Front, conn::Conn},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn},
+    respond, codes, decoded,
 };
 use crate::{
     kafka::wire::{Request, WireError},
@@ -21,37 +21,37 @@ use std::rc::Rc;
 const UNKNOWN: i32 = -1;
 
 /// Parses an epoch from a request; negative means none.
-pub(super) fn said(epoch: i32) -> Option<i32> {
+pub(super) fn from_wire(epoch: i32) -> Option<i32> {
     Some(epoch).filter(|epoch| *epoch >= 0)
 }
 
 /// Encodes an epoch for a response.
-pub(super) fn told(epoch: Option<i32>) -> i32 {
+pub(super) fn to_wire(epoch: Option<i32>) -> i32 {
     epoch.unwrap_or(UNKNOWN)
 }
 
 /// Handles OffsetForLeaderEpoch.
-pub(super) async fn ends<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let mut asked: OffsetForLeaderEpochRequest = decoded(request)?;
-    let denied = front.withhold(conn, (Operation::Describe, ResourceType::Topic), &mut asked.topics, |topic| &topic.topic);
+pub(super) async fn ends<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let mut req: OffsetForLeaderEpochRequest = decoded(request)?;
+    let denied = front.remove_unauthorized(conn, (Operation::Describe, ResourceType::Topic), &mut req.topics, |topic| &topic.topic);
     let mut wanted = Vec::new();
-    for topic in &asked.topics {
+    for topic in &req.topics {
         let one = |p: &OffsetForLeaderPartition| {
-            (topic.topic.as_str(), u32::try_from(p.partition).unwrap_or(u32::MAX), p.leader_epoch, said(p.current_leader_epoch))
+            (topic.topic.as_str(), u32::try_from(p.partition).unwrap_or(u32::MAX), p.leader_epoch, from_wire(p.current_leader_epoch))
         };
         wanted.extend(topic.partitions.iter().map(one));
     }
     let mut found = front.core.epoch_ends(&wanted).await.into_iter();
     let mut partition = |number: i32| {
-        let answer = EpochEndOffset::default().with_partition(number);
+        let response = EpochEndOffset::default().with_partition(number);
         match found.next() {
-            Some(Ok(Some(end))) => answer.with_leader_epoch(end.epoch).with_end_offset(end.end_offset as i64),
-            Some(Err(failure)) => answer.with_error_code(codes::of(&failure)),
+            Some(Ok(Some(end))) => response.with_leader_epoch(end.epoch).with_end_offset(end.end_offset as i64),
+            Some(Err(failure)) => response.with_error_code(codes::of(&failure)),
             // The log has no end offset for the requested epoch.
-            Some(Ok(None)) | None => answer,
+            Some(Ok(None)) | None => response,
         }
     };
-    let topics = asked.topics.iter().map(|topic| {
+    let topics = req.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|p| partition(p.partition)).collect();
         OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(partitions)
     });
@@ -62,5 +62,5 @@ pub(super) async fn ends<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         let partitions = topic.partitions.iter().map(refused).collect();
         OffsetForLeaderTopicResult::default().with_topic(topic.topic).with_partitions(partitions)
     });
-    answered(request, &OffsetForLeaderEpochResponse::default().with_topics(topics.chain(denied).collect()))
+    respond(request, &OffsetForLeaderEpochResponse::default().with_topics(topics.chain(denied).collect()))
 }

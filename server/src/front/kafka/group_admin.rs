@@ -4,13 +4,13 @@
 
 use super::{
     super::{
-        Front,
+        Frontend,
         conn::Conn,
-        requests::{GROUP_BYTES, POSITION_BYTES},
+        requests::{GROUP_BYTES, COMMITTED_OFFSET_BYTES},
     },
-    answered, codes, decoded,
+    respond, codes, decoded,
     groups::{optional, text},
-    room::Room,
+    limits::ResponseBudget,
 };
 use crate::{
     coordinator::classic::{Described, DescribedMember},
@@ -44,27 +44,27 @@ pub(super) fn state(ours: &str) -> &'static str {
 }
 
 /// Estimates the memory of a response, in bytes. Any requested group may be the largest, and a listing has all groups.
-pub(super) fn weigh<R: Rt>(front: &Front<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, request: &Request) -> usize {
     let core = &front.core;
     if request.api.key == versions::LIST_GROUPS.key {
         return core.groups_here() * core.cores() * GROUP_BYTES;
     }
-    let asked = decoded::<DescribeGroupsRequest>(request).map_or(0, |asked| asked.groups.len());
-    weigh_groups(front, asked)
+    let req = decoded::<DescribeGroupsRequest>(request).map_or(0, |req| req.groups.len());
+    estimate_groups_memory(front, req)
 }
 
 /// Estimates the memory for describing `groups` groups with their members, in bytes.
-pub(super) fn weigh_groups<R: Rt>(front: &Front<R>, groups: usize) -> usize {
-    groups * (GROUP_BYTES + front.core.largest_group_here() * POSITION_BYTES)
+pub(super) fn estimate_groups_memory<R: Rt>(front: &Frontend<R>, groups: usize) -> usize {
+    groups * (GROUP_BYTES + front.core.largest_group_here() * COMMITTED_OFFSET_BYTES)
 }
 
 /// Handles DescribeGroups.
-pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
-    let asked: DescribeGroupsRequest = decoded(request)?;
-    let mut groups = Vec::with_capacity(asked.groups.len());
-    let mut room = Room::of(front);
-    for GroupId(name) in asked.groups {
+    let req: DescribeGroupsRequest = decoded(request)?;
+    let mut groups = Vec::with_capacity(req.groups.len());
+    let mut budget = ResponseBudget::of(front);
+    for GroupId(name) in req.groups {
         front.core.rt.yield_if_needed().await;
         let group = DescribedGroup::default().with_group_id(GroupId(name.clone())).with_authorized_operations(OPERATIONS_UNKNOWN);
         let group = if version >= 3 { group } else { group.with_authorized_operations(DescribedGroup::default().authorized_operations) };
@@ -72,7 +72,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             groups.push(group.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
             continue;
         }
-        let operations = asked.include_authorized_operations.then(|| front.authorized_operations(conn, ResourceType::Group, &name));
+        let operations = req.include_authorized_operations.then(|| front.authorized_operations(conn, ResourceType::Group, &name));
         let described = match find(front, &name).await {
             Err(failure) if failure.code() == Code::UnknownGroup => {
                 let dead = group.with_group_state(text("Dead"));
@@ -80,7 +80,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             }
             Err(failure) => group.with_error_code(codes::of_coordinator(&failure)),
             // Too many large or repeated groups: the client must request fewer.
-            Ok(found) if !room.take(found.members.iter().map(bytes).sum()) => group.with_error_code(codes::INVALID_REQUEST),
+            Ok(found) if !budget.take(found.members.iter().map(bytes).sum()) => group.with_error_code(codes::INVALID_REQUEST),
             Ok(found) => group
                 .with_group_state(text(state(found.state)))
                 .with_protocol_type(text(&found.protocol_type))
@@ -92,10 +92,10 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             _ => described,
         });
     }
-    answered(request, &DescribeGroupsResponse::default().with_groups(groups))
+    respond(request, &DescribeGroupsResponse::default().with_groups(groups))
 }
 
-async fn find<R: Rt>(front: &Rc<Front<R>>, name: &str) -> Result<Described, Failure> {
+async fn find<R: Rt>(front: &Rc<Frontend<R>>, name: &str) -> Result<Described, Failure> {
     let DescribeGroupReply { state, members, .. } = match front.core.described_group(name.to_owned()).await? {
         Ok(classic) => return Ok(classic),
         Err(other) => other,
@@ -135,33 +135,33 @@ fn member(version: i16, m: DescribedMember) -> DescribedGroupMember {
 }
 
 /// Handles ListGroups for the groups that this node coordinates; clients query every node.
-pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn list<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
-    let asked: ListGroupsRequest = decoded(request)?;
+    let req: ListGroupsRequest = decoded(request)?;
     let mut all = match front.core.list_groups(false).await {
         Ok(reply) => reply.groups,
-        Err(failure) => return answered(request, &ListGroupsResponse::default().with_error_code(codes::of_coordinator(&failure))),
+        Err(failure) => return respond(request, &ListGroupsResponse::default().with_error_code(codes::of_coordinator(&failure))),
     };
     if !front.may_cluster(conn, Operation::Describe) {
-        front.withhold(conn, (Operation::Describe, ResourceType::Group), &mut all, |group| &group.group);
+        front.remove_unauthorized(conn, (Operation::Describe, ResourceType::Group), &mut all, |group| &group.group);
     }
     let is_in = |filter: &[StrBytes], what: &str| filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(what));
     let sort = |group: &GroupListing| if group.classic.is_empty() && group.state != "empty" { "Consumer" } else { "Classic" };
-    let wanted = all.iter().filter(|group| is_in(&asked.states_filter, state(&group.state)) && is_in(&asked.types_filter, sort(group)));
+    let wanted = all.iter().filter(|group| is_in(&req.states_filter, state(&group.state)) && is_in(&req.types_filter, sort(group)));
     let listed = wanted.map(|group| {
         let kind = if group.classic.is_empty() { CONSUMER } else { &group.classic };
         let listed = ListedGroup::default().with_group_id(GroupId(text(&group.group))).with_protocol_type(text(kind));
         let listed = if version >= 4 { listed.with_group_state(text(state(&group.state))) } else { listed };
         if version >= 5 { listed.with_group_type(text(sort(group))) } else { listed }
     });
-    answered(request, &ListGroupsResponse::default().with_groups(listed.collect()))
+    respond(request, &ListGroupsResponse::default().with_groups(listed.collect()))
 }
 
 /// Handles DeleteGroups: deletes empty groups and their committed offsets.
-pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DeleteGroupsRequest = decoded(request)?;
-    let mut results = Vec::with_capacity(asked.groups_names.len());
-    for GroupId(name) in asked.groups_names {
+pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DeleteGroupsRequest = decoded(request)?;
+    let mut results = Vec::with_capacity(req.groups_names.len());
+    for GroupId(name) in req.groups_names {
         if !front.may(conn, Operation::Delete, ResourceType::Group, &name) {
             let refused = DeletableGroupResult::default().with_group_id(GroupId(name));
             results.push(refused.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
@@ -171,5 +171,5 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
         let code = deleted.err().map_or(codes::NONE, |failure| codes::of_coordinator(&failure));
         results.push(DeletableGroupResult::default().with_group_id(GroupId(name)).with_error_code(code));
     }
-    answered(request, &DeleteGroupsResponse::default().with_results(results))
+    respond(request, &DeleteGroupsResponse::default().with_results(results))
 }

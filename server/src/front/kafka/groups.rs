@@ -3,19 +3,19 @@
 //! A group's coordinator is the leader of its partition of `__consumer_offsets`. Other nodes return `NOT_COORDINATOR`, and the client rediscovers it.
 
 use super::{
-    super::{Front, conn::Conn},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn},
+    respond, codes, decoded,
     metadata::{broker_id, brokers},
     outcome::Outcome as _,
 };
 use crate::{
     catalog::OFFSETS,
     coordinator::{
-        classic::{Join, Leaver, Protocol, Refused, Speaker, Sync},
+        classic::{Join, LeavingMember, Protocol, Refused, MemberRef, Sync},
         partition_of,
     },
     kafka::wire::{Request, StrBytes, WireError, metadata::Broker},
-    node::budget::Working,
+    node::budget::RequestPermit,
     security::acl::{Operation, ResourceType},
 };
 use bytes::Bytes;
@@ -33,7 +33,7 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
 /// First version in which a new member must rejoin with an assigned member id (KIP-394).
-const NAMED_FIRST_SINCE: i16 = 4;
+const MEMBER_ID_REQUIRED_SINCE: i16 = 4;
 /// First version in which the group leader can skip the assignment (KIP-814).
 const MAY_SKIP_SINCE: i16 = 9;
 
@@ -50,7 +50,7 @@ pub(super) fn owned(string: Option<&StrBytes>) -> Option<String> {
 }
 
 /// Whether a client may join a group or commit its offsets.
-pub(super) fn may_read<R: Rt>(front: &Front<R>, conn: &Conn<R>, group: &str) -> bool {
+pub(super) fn may_read<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, group: &str) -> bool {
     front.may(conn, Operation::Read, ResourceType::Group, group)
 }
 
@@ -64,10 +64,10 @@ pub(super) fn outcome<T>(result: Result<Result<T, Refused>, Failure>) -> Result<
 }
 
 /// Handles FindCoordinator. Group ids and transactional ids map to coordinators in the same way.
-pub(super) fn find<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: FindCoordinatorRequest = decoded(request)?;
+pub(super) fn find<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: FindCoordinatorRequest = decoded(request)?;
     let find = |key: &StrBytes| {
-        let found = match asked.key_type {
+        let found = match req.key_type {
             GROUP if !front.may(conn, Operation::Describe, ResourceType::Group, key) => Err(codes::GROUP_AUTHORIZATION_FAILED),
             TRANSACTION if !front.may(conn, Operation::Describe, ResourceType::TransactionalId, key) => {
                 Err(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
@@ -82,46 +82,46 @@ pub(super) fn find<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -
         }
     };
     if request.header.version >= 4 {
-        let coordinators = asked.coordinator_keys.iter().map(find).collect();
-        return answered(request, &FindCoordinatorResponse::default().succeeded().with_coordinators(coordinators));
+        let coordinators = req.coordinator_keys.iter().map(find).collect();
+        return respond(request, &FindCoordinatorResponse::default().succeeded().with_coordinators(coordinators));
     }
-    let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&asked.key);
+    let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&req.key);
     let response = FindCoordinatorResponse::default().with_error_code(error_code).with_error_message(error_message);
-    answered(request, &response.with_node_id(node_id).with_host(host).with_port(port))
+    respond(request, &response.with_node_id(node_id).with_host(host).with_port(port))
 }
 
-fn coordinator_of<R: Rt>(front: &Front<R>, group: &str) -> Result<Broker, i16> {
+fn coordinator_of<R: Rt>(front: &Frontend<R>, group: &str) -> Result<Broker, i16> {
     let node = {
         let catalog = front.core.catalog.borrow();
         let topic = catalog.topic(OFFSETS).ok_or(codes::COORDINATOR_NOT_AVAILABLE)?;
         let partition = topic.partitions.get(partition_of(group, topic.partitions.len() as u32) as usize);
-        front.core.answers_for(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?).0
+        front.core.leader_or_preferred(partition.ok_or(codes::COORDINATOR_NOT_AVAILABLE)?).0
     };
     brokers(front).into_iter().find(|broker| broker.node_id == broker_id(node)).ok_or(codes::COORDINATOR_NOT_AVAILABLE)
 }
 
 /// Runs [`Frontend::check_share`] and maps its error to a Kafka code.
-pub(super) async fn check_share<R: Rt>(front: &Front<R>, conn: &Conn<R>, group: &str) -> Result<(), i16> {
+pub(super) async fn check_share<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, group: &str) -> Result<(), i16> {
     outcome(front.check_share(conn, group).await)
 }
 
 /// Handles JoinGroup.
 pub(super) async fn join<R: Rt>(
-    front: &Rc<Front<R>>,
+    front: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
-    working: &mut Working,
+    request_permit: &mut RequestPermit,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
-    let asked: JoinGroupRequest = decoded(request)?;
-    let session_timeout_ms = u32::try_from(asked.session_timeout_ms).unwrap_or(0);
-    let rebalance_timeout_ms = u32::try_from(asked.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
+    let req: JoinGroupRequest = decoded(request)?;
+    let session_timeout_ms = u32::try_from(req.session_timeout_ms).unwrap_or(0);
+    let rebalance_timeout_ms = u32::try_from(req.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
     let join = Join {
-        group: asked.group_id.to_string(),
-        member: asked.member_id.to_string(),
-        instance: owned(asked.group_instance_id.as_ref()),
-        protocol_type: asked.protocol_type.to_string(),
-        protocols: asked
+        group: req.group_id.to_string(),
+        member: req.member_id.to_string(),
+        instance: owned(req.group_instance_id.as_ref()),
+        protocol_type: req.protocol_type.to_string(),
+        protocols: req
             .protocols
             .iter()
             .map(|p| Protocol { name: p.name.to_string(), metadata: Bytes::copy_from_slice(&p.metadata) })
@@ -130,24 +130,24 @@ pub(super) async fn join<R: Rt>(
         rebalance_timeout_ms,
         client_id: conn.client().to_string(),
         host: host(conn),
-        named_first: version >= NAMED_FIRST_SINCE,
+        requires_member_id: version >= MEMBER_ID_REQUIRED_SINCE,
         may_skip: version >= MAY_SKIP_SINCE,
     };
-    let (answer, member) = if !may_read(front, conn, &asked.group_id) {
-        (Err(codes::GROUP_AUTHORIZATION_FAILED), asked.member_id)
-    } else if let Err(code) = check_share(front, conn, &asked.group_id).await {
-        (Err(code), asked.member_id)
-    } else if front.core.requests.may_wait(working) {
+    let (result, member) = if !may_read(front, conn, &req.group_id) {
+        (Err(codes::GROUP_AUTHORIZATION_FAILED), req.member_id)
+    } else if let Err(code) = check_share(front, conn, &req.group_id).await {
+        (Err(code), req.member_id)
+    } else if front.core.requests.may_wait(request_permit) {
         match front.core.join_group(join).await {
             // A new member receives its id with this error.
-            Ok(Err(Refused::NameGiven { member })) => (Err(codes::MEMBER_ID_REQUIRED), text(&member)),
-            other => (outcome(other), asked.member_id),
+            Ok(Err(Refused::MemberIdRequired { member })) => (Err(codes::MEMBER_ID_REQUIRED), text(&member)),
+            other => (outcome(other), req.member_id),
         }
     } else {
-        (Err(codes::COORDINATOR_NOT_AVAILABLE), asked.member_id)
+        (Err(codes::COORDINATOR_NOT_AVAILABLE), req.member_id)
     };
     let named_since_7 = |name: &str| (version >= 7).then(|| text(name));
-    let response = match answer {
+    let response = match result {
         Err(code) => JoinGroupResponse::default()
             .with_error_code(code)
             .with_generation_id(-1)
@@ -171,32 +171,32 @@ pub(super) async fn join<R: Rt>(
                 .with_members(joined.members.iter().map(member).collect())
         }
     };
-    answered(request, &response)
+    respond(request, &response)
 }
 
 /// Handles SyncGroup: the group leader sends the assignments and each member receives its own.
 pub(super) async fn sync<R: Rt>(
-    front: &Rc<Front<R>>,
+    front: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
-    working: &mut Working,
+    request_permit: &mut RequestPermit,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
-    let asked: SyncGroupRequest = decoded(request)?;
+    let req: SyncGroupRequest = decoded(request)?;
     let sync = Sync {
-        speaker: speaker(&asked.group_id, &asked.member_id, asked.group_instance_id.as_ref(), asked.generation_id),
-        protocol_type: owned(asked.protocol_type.as_ref()),
-        protocol: owned(asked.protocol_name.as_ref()),
-        assignments: asked.assignments.iter().map(|a| (a.member_id.to_string(), Bytes::copy_from_slice(&a.assignment))).collect(),
+        identity: member_ref(&req.group_id, &req.member_id, req.group_instance_id.as_ref(), req.generation_id),
+        protocol_type: owned(req.protocol_type.as_ref()),
+        protocol: owned(req.protocol_name.as_ref()),
+        assignments: req.assignments.iter().map(|a| (a.member_id.to_string(), Bytes::copy_from_slice(&a.assignment))).collect(),
     };
-    let answer = if !may_read(front, conn, &asked.group_id) {
+    let result = if !may_read(front, conn, &req.group_id) {
         Err(codes::GROUP_AUTHORIZATION_FAILED)
-    } else if front.core.requests.may_wait(working) {
+    } else if front.core.requests.may_wait(request_permit) {
         outcome(front.core.sync_group(sync).await)
     } else {
         Err(codes::COORDINATOR_NOT_AVAILABLE)
     };
-    let response = match answer {
+    let response = match result {
         Err(code) => SyncGroupResponse::default().with_error_code(code),
         Ok(synced) => {
             let named = |name: &str| (version >= 5).then(|| text(name));
@@ -204,59 +204,59 @@ pub(super) async fn sync<R: Rt>(
             response.with_protocol_type(named(&synced.protocol_type)).with_protocol_name(named(&synced.protocol))
         }
     };
-    answered(request, &response)
+    respond(request, &response)
 }
 
 /// Handles Heartbeat.
-pub(super) async fn heartbeat<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: HeartbeatRequest = decoded(request)?;
-    let speaker = speaker(&asked.group_id, &asked.member_id, asked.group_instance_id.as_ref(), asked.generation_id);
-    let code = if may_read(front, conn, &asked.group_id) {
-        outcome(front.core.beat_group(speaker).await).err().unwrap_or(codes::NONE)
+pub(super) async fn heartbeat<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: HeartbeatRequest = decoded(request)?;
+    let sender = member_ref(&req.group_id, &req.member_id, req.group_instance_id.as_ref(), req.generation_id);
+    let code = if may_read(front, conn, &req.group_id) {
+        outcome(front.core.classic_heartbeat(sender).await).err().unwrap_or(codes::NONE)
     } else {
         codes::GROUP_AUTHORIZATION_FAILED
     };
-    answered(request, &HeartbeatResponse::default().with_error_code(code))
+    respond(request, &HeartbeatResponse::default().with_error_code(code))
 }
 
 /// Handles LeaveGroup for the sender or, from version 3, for the listed members.
-pub(super) async fn leave<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn leave<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
-    let asked: LeaveGroupRequest = decoded(request)?;
-    let who: Vec<Leaver> = if version >= 3 {
-        let leaver = |m: &kafka_protocol::messages::leave_group_request::MemberIdentity| Leaver {
+    let req: LeaveGroupRequest = decoded(request)?;
+    let leaving: Vec<LeavingMember> = if version >= 3 {
+        let leaver = |m: &kafka_protocol::messages::leave_group_request::MemberIdentity| LeavingMember {
             member: m.member_id.to_string(),
             instance: owned(m.group_instance_id.as_ref()),
         };
-        asked.members.iter().map(leaver).collect()
+        req.members.iter().map(leaver).collect()
     } else {
-        vec![Leaver { member: asked.member_id.to_string(), instance: None }]
+        vec![LeavingMember { member: req.member_id.to_string(), instance: None }]
     };
     let response = LeaveGroupResponse::default();
-    if !may_read(front, conn, &asked.group_id) {
-        return answered(request, &response.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
+    if !may_read(front, conn, &req.group_id) {
+        return respond(request, &response.with_error_code(codes::GROUP_AUTHORIZATION_FAILED));
     }
-    let response = match outcome(front.core.leave_group(asked.group_id.to_string(), who.clone()).await) {
+    let response = match outcome(front.core.leave_group(req.group_id.to_string(), leaving.clone()).await) {
         Err(code) => response.with_error_code(code),
         Ok(left) => {
             let code = |left: &Result<(), Refused>| left.as_ref().err().map_or(codes::NONE, codes::of_refused);
             if version >= 3 {
-                let member = |(who, left): (&Leaver, &Result<(), Refused>)| {
-                    let response = MemberResponse::default().with_member_id(text(&who.member)).with_error_code(code(left));
-                    response.with_group_instance_id(optional(who.instance.as_ref()))
+                let member = |(leaving, left): (&LeavingMember, &Result<(), Refused>)| {
+                    let response = MemberResponse::default().with_member_id(text(&leaving.member)).with_error_code(code(left));
+                    response.with_group_instance_id(optional(leaving.instance.as_ref()))
                 };
-                response.with_members(who.iter().zip(&left).map(member).collect())
+                response.with_members(leaving.iter().zip(&left).map(member).collect())
             } else {
                 response.with_error_code(left.first().map_or(codes::NONE, code))
             }
         }
     };
-    answered(request, &response)
+    respond(request, &response)
 }
 
 /// Builds the member identity of a request.
-pub(super) fn speaker(group: &str, member: &str, instance: Option<&StrBytes>, generation: i32) -> Speaker {
-    Speaker { group: group.to_owned(), member: member.to_owned(), instance: owned(instance), generation }
+pub(super) fn member_ref(group: &str, member: &str, instance: Option<&StrBytes>, generation: i32) -> MemberRef {
+    MemberRef { group: group.to_owned(), member: member.to_owned(), instance: owned(instance), generation }
 }
 
 /// Where a client connects from, as Kafka's tools show it.

@@ -23,16 +23,16 @@ mod group_admin;
 mod groups;
 mod leaders;
 mod metadata;
-mod named;
+mod topic_ref;
 mod node_settings;
 mod offsets;
 mod outcome;
 mod partitions;
-mod positions;
+mod committed_offsets;
 pub(super) mod produce;
 mod quotas;
 mod replicas;
-mod room;
+mod limits;
 mod sasl;
 pub(super) mod sessions;
 mod settings;
@@ -42,19 +42,19 @@ mod transactions;
 mod users;
 
 use super::{
-    Front,
-    conn::{Answer, Asked, Conn, LONG_BYTES},
+    Frontend,
+    conn::{PendingResponse, DeferredRequest, Conn, LONG_BYTES},
     dispatch::CLIENT_ID_BYTES_MAX,
-    intake::Intake,
+    receive_buffer::ReceiveBuffer,
 };
 use crate::{
     kafka::wire::{
-        Answer as _, Api, Request, WireError,
+        ResponseBody as _, Api, Request, WireError,
         api_versions::{ApiVersionsRequest, ApiVersionsResponse},
         frame, guard, versions,
     },
     metrics::RequestKind,
-    node::budget::{Held, Working},
+    node::budget::{MemoryPermit, RequestPermit},
 };
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
@@ -137,7 +137,7 @@ pub(super) enum Closed {
     },
     /// A request was sent before the required authentication.
     #[error("{0} was requested by an unauthenticated client")]
-    Stranger(&'static str),
+    Unauthenticated(&'static str),
     /// A known but unsupported API.
     #[error("{0} was requested, which is not advertised")]
     Unadvertised(&'static str),
@@ -151,15 +151,15 @@ pub(super) struct Reply {
     /// The frame.
     pub(super) pieces: Vec<Bytes>,
     /// Memory permit for the records in the response, whose size is `record_bytes`.
-    pub(super) memory: Option<Held>,
+    pub(super) memory: Option<MemoryPermit>,
     pub(super) record_bytes: usize,
     /// Whether a fetch returned empty because there was no memory to wait with.
-    pub(super) hurried: bool,
+    pub(super) returned_early: bool,
 }
 
 impl Reply {
     fn small(pieces: Vec<Bytes>) -> Self {
-        Self { pieces, memory: None, record_bytes: 0, hurried: false }
+        Self { pieces, memory: None, record_bytes: 0, returned_early: false }
     }
 }
 
@@ -179,63 +179,63 @@ fn decoded<T: Decodable>(request: &Request) -> Result<T, WireError> {
 }
 
 /// Encodes the response frame for a request.
-fn answered(request: &Request, body: &impl Encodable) -> Result<Vec<Bytes>, WireError> {
-    guard::answer(request.api, request.header.version, request.header.correlation_id, body)
+fn respond(request: &Request, body: &impl Encodable) -> Result<Vec<Bytes>, WireError> {
+    guard::encode_response(request.api, request.header.version, request.header.correlation_id, body)
 }
 
 /// Handles the first frame in the buffer. Returns false if it is incomplete.
-pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, intake: &mut Intake, now: Nanos) -> Result<bool, Closed> {
-    let Some(frame) = frame::take(&mut intake.buf, front.frame_bytes_max_of(conn))? else { return Ok(false) };
+pub(super) async fn dispatch_frame<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, receive: &mut ReceiveBuffer, now: Nanos) -> Result<bool, Closed> {
+    let Some(frame) = frame::take(&mut receive.buf, front.frame_bytes_max_of(conn))? else { return Ok(false) };
     let request = Request::read(frame)?;
-    conn.greeted.set(true);
-    name(conn, request.header.client_id.as_deref().unwrap_or_default());
+    conn.handshake_done.set(true);
+    set_client_id(conn, request.header.client_id.as_deref().unwrap_or_default());
     if !APIS.iter().any(|api| api.key == request.api.key) {
         return Err(Closed::Unadvertised(request.api.name));
     }
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
     if request.api.key == versions::API_VERSIONS.key {
-        let answer = if request.api.check(version).is_err() {
+        let response = if request.api.check(version).is_err() {
             ApiVersionsResponse::unsupported(correlation_id)
         } else {
-            let asked = ApiVersionsRequest::read(request.body, version)?;
-            let (name, of) = (&*asked.client_software_name, &*asked.client_software_version);
+            let req = ApiVersionsRequest::read(request.body, version)?;
+            let (name, of) = (&*req.client_software_name, &*req.client_software_version);
             tracing::debug!(peer = %conn.peer, client = &*conn.client(), software = name, version = of, "Kafka client connected");
             transactions::with_features(ApiVersionsResponse::new(APIS), name, of).frame(version, correlation_id)
         };
-        ready(conn, request.api, now, &answer);
+        queue_response(conn, request.api, now, &response);
         return Ok(true);
     }
     request.api.check(version)?;
-    if front.is_stranger(conn) && !sasl::is_login(&request) {
-        return Err(Closed::Stranger(request.api.name));
+    if front.needs_authentication(conn) && !sasl::is_login(&request) {
+        return Err(Closed::Unauthenticated(request.api.name));
     }
     if request.api.key == versions::PRODUCE.key {
-        return produce::take(front, conn, request, now).await.map(|()| true);
+        return produce::handle(front, conn, request, now).await.map(|()| true);
     }
     let named = |error| Closed::Request { name: request.api.name, version, error };
-    room::check(front, &request).map_err(named)?;
-    let held = if request.body.len() > LONG_BYTES {
-        conn.wait_room(now, Conn::defers_nothing).await;
-        Some(front.long.take(request.body.len()).await)
+    limits::check(front, &request).map_err(named)?;
+    let permit = if request.body.len() > LONG_BYTES {
+        conn.wait_for_capacity(now, Conn::has_no_deferred).await;
+        Some(front.large_requests.take(request.body.len()).await)
     } else {
         None
     };
     // Copy, to avoid pinning the receive buffer.
     let header = crate::kafka::wire::RequestHeader { client_id: None, ..request.header };
     let request = Request { body: Bytes::copy_from_slice(&request.body), header, ..request };
-    conn.push(Answer::Deferred { asked: Asked::Kafka(Box::new(request)), began: now, held });
+    conn.push(PendingResponse::Deferred { request: DeferredRequest::Kafka(Box::new(request)), began: now, permit });
     Ok(true)
 }
 
 /// Queues an encoded response.
-fn ready<R: Rt>(conn: &Conn<R>, api: &'static Api, began: Nanos, pieces: &[Bytes]) {
+fn queue_response<R: Rt>(conn: &Conn<R>, api: &'static Api, began: Nanos, pieces: &[Bytes]) {
     let mut frame = BytesMut::new();
     pieces.iter().for_each(|piece| frame.extend_from_slice(piece));
-    conn.push(Answer::Ready { kind: RequestKind::Kafka(api), began, frame: frame.freeze() });
+    conn.push(PendingResponse::Ready { kind: RequestKind::Kafka(api), began, frame: frame.freeze() });
 }
 
 /// Stores the client id, which every request carries, for quotas and metrics.
-fn name<R: Rt>(conn: &Conn<R>, name: &str) {
+fn set_client_id<R: Rt>(conn: &Conn<R>, name: &str) {
     let end = name.floor_char_boundary(CLIENT_ID_BYTES_MAX);
     if *conn.client() != name[..end] {
         *conn.client_id.borrow_mut() = Rc::from(&name[..end]);
@@ -243,21 +243,21 @@ fn name<R: Rt>(conn: &Conn<R>, name: &str) {
 }
 
 /// Estimates the memory needed to execute a request and build its response, in bytes.
-pub(super) fn weigh<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, request: &Request) -> usize {
     let more = match request.api.key {
-        key if key == versions::FETCH.key => fetch::weigh(conn, request),
-        key if key == versions::METADATA.key => metadata::weigh(front, request),
-        key if key == versions::OFFSET_FETCH.key => positions::weigh(front, request),
-        key if key == versions::DESCRIBE_GROUPS.key || key == versions::LIST_GROUPS.key => group_admin::weigh(front, request),
+        key if key == versions::FETCH.key => fetch::estimate_memory(conn, request),
+        key if key == versions::METADATA.key => metadata::estimate_memory(front, request),
+        key if key == versions::OFFSET_FETCH.key => committed_offsets::estimate_memory(front, request),
+        key if key == versions::DESCRIBE_GROUPS.key || key == versions::LIST_GROUPS.key => group_admin::estimate_memory(front, request),
         key if key == versions::CONSUMER_GROUP_HEARTBEAT.key || key == versions::CONSUMER_GROUP_DESCRIBE.key => {
-            consumer_groups::weigh(front, request)
+            consumer_groups::estimate_memory(front, request)
         }
-        key if key == versions::DESCRIBE_CONFIGS.key => settings::weigh(request),
-        key if key == versions::CREATE_TOPICS.key => topics::weigh(request),
-        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::weigh(front),
-        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => users::weigh(front),
-        key if key == versions::DESCRIBE_ACLS.key || key == versions::DELETE_ACLS.key => acls::weigh(front),
-        key if key == versions::DESCRIBE_PRODUCERS.key || key == versions::LIST_TRANSACTIONS.key => transactions::weigh(front, request),
+        key if key == versions::DESCRIBE_CONFIGS.key => settings::estimate_memory(request),
+        key if key == versions::CREATE_TOPICS.key => topics::estimate_memory(request),
+        key if key == versions::DESCRIBE_CLIENT_QUOTAS.key => quotas::estimate_memory(front),
+        key if key == versions::DESCRIBE_USER_SCRAM_CREDENTIALS.key => users::estimate_memory(front),
+        key if key == versions::DESCRIBE_ACLS.key || key == versions::DELETE_ACLS.key => acls::estimate_memory(front),
+        key if key == versions::DESCRIBE_PRODUCERS.key || key == versions::LIST_TRANSACTIONS.key => transactions::estimate_memory(front, request),
         key if [
             versions::DESCRIBE_LOG_DIRS.key,
             versions::ELECT_LEADERS.key,
@@ -267,25 +267,25 @@ pub(super) fn weigh<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) 
         ]
         .contains(&key) =>
         {
-            replicas::weigh(front)
+            replicas::estimate_memory(front)
         }
         _ => 0,
     };
-    room::weigh(request) + more
+    limits::estimate_memory(request) + more
 }
 
 /// Executes a request. Returns `None` if the connection must be closed.
-pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: Request, working: &mut Working) -> Option<Reply> {
-    if front.core.cluster.learning.get() {
+pub(super) async fn execute<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: Request, request_permit: &mut RequestPermit) -> Option<Reply> {
+    if front.core.cluster.catching_up.get() {
         // Closing makes the client try another node, which may have current metadata.
         tracing::debug!(peer = %conn.peer, "closing connection: this node is catching up on cluster metadata");
         return None;
     }
     let name = request.api.name;
     let reply = if request.api.key == versions::FETCH.key {
-        fetch::carry_out(front, conn, request, working).await
+        fetch::execute(front, conn, request, request_permit).await
     } else {
-        carry_out_small(front, conn, &request, working).await.map(Reply::small)
+        execute_small(front, conn, &request, request_permit).await.map(Reply::small)
     };
     match reply {
         Ok(reply) => Some(reply),
@@ -297,28 +297,28 @@ pub(super) async fn carry_out<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reque
 }
 
 /// Executes a request whose response has no records and returns the response frame.
-async fn carry_out_small<R: Rt>(
-    front: &Rc<Front<R>>,
+async fn execute_small<R: Rt>(
+    front: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     request: &Request,
-    working: &mut Working,
+    request_permit: &mut RequestPermit,
 ) -> Result<Vec<Bytes>, WireError> {
     match request.api.key {
-        key if key == versions::METADATA.key => metadata::carry_out(front, conn, request).await,
+        key if key == versions::METADATA.key => metadata::execute(front, conn, request).await,
         key if key == versions::SASL_HANDSHAKE.key => sasl::handshake(conn, request),
         key if key == versions::SASL_AUTHENTICATE.key => sasl::authenticate(front, conn, request).await,
         key if key == versions::LIST_OFFSETS.key => offsets::list(front, conn, request).await,
         key if key == versions::OFFSET_FOR_LEADER_EPOCH.key => epochs::ends(front, conn, request).await,
         key if key == versions::FIND_COORDINATOR.key => groups::find(front, conn, request),
-        key if key == versions::JOIN_GROUP.key => groups::join(front, conn, request, working).await,
-        key if key == versions::SYNC_GROUP.key => groups::sync(front, conn, request, working).await,
+        key if key == versions::JOIN_GROUP.key => groups::join(front, conn, request, request_permit).await,
+        key if key == versions::SYNC_GROUP.key => groups::sync(front, conn, request, request_permit).await,
         key if key == versions::HEARTBEAT.key => groups::heartbeat(front, conn, request).await,
         key if key == versions::LEAVE_GROUP.key => groups::leave(front, conn, request).await,
         key if key == versions::CONSUMER_GROUP_HEARTBEAT.key => consumer_groups::heartbeat(front, conn, request).await,
         key if key == versions::CONSUMER_GROUP_DESCRIBE.key => consumer_groups::describe(front, conn, request).await,
-        key if key == versions::OFFSET_COMMIT.key => positions::commit(front, conn, request).await,
-        key if key == versions::OFFSET_FETCH.key => positions::fetch(front, conn, request).await,
-        key if key == versions::OFFSET_DELETE.key => positions::delete(front, conn, request).await,
+        key if key == versions::OFFSET_COMMIT.key => committed_offsets::commit(front, conn, request).await,
+        key if key == versions::OFFSET_FETCH.key => committed_offsets::fetch(front, conn, request).await,
+        key if key == versions::OFFSET_DELETE.key => committed_offsets::delete(front, conn, request).await,
         key if key == versions::DESCRIBE_GROUPS.key => group_admin::describe(front, conn, request).await,
         key if key == versions::LIST_GROUPS.key => group_admin::list(front, conn, request).await,
         key if key == versions::DELETE_GROUPS.key => group_admin::delete(front, conn, request).await,

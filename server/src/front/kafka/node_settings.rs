@@ -3,7 +3,7 @@
 //! Kafka settings without an equivalent are omitted.
 
 use super::{
-    super::{Front, conn::Conn, login::Way},
+    super::{Frontend, conn::Conn, login::SaslMechanism},
     settings::{Described, Type, type_of},
 };
 use crate::{
@@ -52,7 +52,7 @@ const OF_TOPICS: [&str; 5] = [
 ];
 
 /// All settings of this node, by name.
-pub(super) fn all<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
+pub(super) fn all<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
     let of_topics = SPECS.iter().filter(|spec| !OF_TOPICS.contains(&spec.name)).map(|spec| {
         let default = Some(spec.default.to_owned());
         Described::of_node(default_of(spec.name), type_of(spec), default.clone(), default).documented(spec.help)
@@ -63,7 +63,7 @@ pub(super) fn all<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
 }
 
 /// Returns the settings that come from `millpond serve` options.
-fn started_with<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
+fn started_with<R: Rt>(front: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
     let (config, me) = (&front.core.config, front.core.identity.node_id.to_string());
     let protocol = match (config.tls, config.authenticate) {
         (false, false) => "PLAINTEXT",
@@ -72,7 +72,7 @@ fn started_with<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
         (true, true) => "SASL_SSL",
     };
     let listener = |host: &str| format!("{protocol}://{host}:{}", front.port);
-    let mechanisms: Vec<&str> = if config.authenticate { Way::all(conn).map(Way::name).collect() } else { Vec::new() };
+    let mechanisms: Vec<&str> = if config.authenticate { SaslMechanism::all(conn).map(SaslMechanism::name).collect() } else { Vec::new() };
     let data = config.data.display().to_string();
     let set = |name, kind, value: String| Described::of_node(name, kind, Some(value), None);
     let or_default = |name, kind, value: String, default: &str| Described::of_node(name, kind, Some(value), Some(default.to_owned()));
@@ -98,7 +98,7 @@ fn started_with<R: Rt>(front: &Front<R>, conn: &Conn<R>) -> Vec<Described> {
 }
 
 /// Returns the settings that are not configurable.
-fn fixed<R: Rt>(front: &Front<R>) -> Vec<Described> {
+fn fixed<R: Rt>(front: &Frontend<R>) -> Vec<Described> {
     let offsets = front
         .core
         .catalog

@@ -1,8 +1,8 @@
 //! ListOffsets.
 
 use super::{
-    super::{Front, conn::Conn},
-    answered, codes, decoded, epochs,
+    super::{Frontend, conn::Conn},
+    respond, codes, decoded, epochs,
 };
 use crate::{
     kafka::wire::{Request, WireError},
@@ -29,11 +29,11 @@ const LATEST: i64 = -1;
 const EPOCHS_SINCE: i16 = 4;
 
 /// Handles ListOffsets. Any node serves all partitions, forwarding where needed.
-pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let mut asked: ListOffsetsRequest = decoded(request)?;
-    let denied = front.withhold(conn, (Operation::Describe, ResourceType::Topic), &mut asked.topics, |topic| &topic.name);
+pub(super) async fn list<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let mut req: ListOffsetsRequest = decoded(request)?;
+    let denied = front.remove_unauthorized(conn, (Operation::Describe, ResourceType::Topic), &mut req.topics, |topic| &topic.name);
     let mut partitions = Vec::new();
-    for topic in &asked.topics {
+    for topic in &req.topics {
         partitions.extend(topic.partitions.iter().map(|p| ListOffset {
             topic: topic.name.to_string(),
             partition: u32::try_from(p.partition_index).unwrap_or(u32::MAX),
@@ -43,8 +43,8 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
                 LATEST_TIERED => LATEST,
                 time_ms => time_ms,
             },
-            committed: asked.isolation_level != 0,
-            leader_epoch: epochs::said(p.current_leader_epoch),
+            committed: req.isolation_level != 0,
+            leader_epoch: epochs::from_wire(p.current_leader_epoch),
         }));
     }
     let reply = front.core.list_offsets(ListOffsets { partitions }, true).await;
@@ -59,12 +59,12 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         // Like Kafka, return no offset if the lookup needs a record and none was found.
         let needs_record = timestamp >= 0 || matches!(timestamp, NEWEST | LATEST_TIERED);
         let found = result.filter(|r| failed == codes::NONE && (!needs_record || r.time_ms >= 0));
-        let answer = ListOffsetsPartitionResponse::default().with_partition_index(index).with_error_code(failed);
+        let entry = ListOffsetsPartitionResponse::default().with_partition_index(index).with_error_code(failed);
         let epoch = found.as_ref().and_then(|r| r.leader_epoch).filter(|_| request.header.version >= EPOCHS_SINCE);
-        let answer = answer.with_leader_epoch(epochs::told(epoch));
-        answer.with_timestamp(found.as_ref().map_or(-1, |r| r.time_ms)).with_offset(found.map_or(-1, |r| r.offset as i64))
+        let entry = entry.with_leader_epoch(epochs::to_wire(epoch));
+        entry.with_timestamp(found.as_ref().map_or(-1, |r| r.time_ms)).with_offset(found.map_or(-1, |r| r.offset as i64))
     };
-    let topics = asked.topics.into_iter().map(|topic| {
+    let topics = req.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|p| partition(p.partition_index, p.timestamp)).collect();
         ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions)
     });
@@ -76,5 +76,5 @@ pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &
         ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(topic.partitions.iter().map(partition).collect())
     });
     let response = ListOffsetsResponse::default().with_topics(topics.chain(denied).collect());
-    answered(request, &response)
+    respond(request, &response)
 }

@@ -1,12 +1,12 @@
 //! CreatePartitions: adds partitions to topics.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded,
     metadata::nodes,
     outcome::{Outcome as _, Refused, of_controller, refused},
     settings,
-    topics::{allowed, alter_topic, named_twice, repeated},
+    topics::{change_timeout, alter_topic, named_twice, repeated},
 };
 use crate::{
     kafka::wire::{Request, WireError},
@@ -22,30 +22,30 @@ use millpond_wire::messages::{AlterTopic, Placement};
 use std::rc::Rc;
 
 /// Handles CreatePartitions, with one result per topic.
-pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: CreatePartitionsRequest = decoded(request)?;
-    look_elsewhere(front).await;
+pub(super) async fn create<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: CreatePartitionsRequest = decoded(request)?;
+    refresh_catalog(front).await;
     let result = |name: &TopicName| CreatePartitionsTopicResult::default().with_name(name.clone());
-    let repeated = repeated(asked.topics.iter().map(|topic| &topic.name));
+    let repeated = repeated(req.topics.iter().map(|topic| &topic.name));
     let mut results: Vec<_> = repeated.iter().map(|name| result(name).with_outcome(Err(named_twice()))).collect();
-    for topic in asked.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
+    for topic in req.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
         let done = async {
             if !front.may(conn, Operation::Alter, ResourceType::Topic, &topic.name) {
                 return Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "this client is not authorized to alter the topic"));
             }
             let change = change(front, topic)?;
-            if asked.validate_only {
+            if req.validate_only {
                 return settings::check(front, &change);
             }
-            alter_topic(front, change, allowed(asked.timeout_ms)).await.map_err(|failure| of_controller(&failure))
+            alter_topic(front, change, change_timeout(req.timeout_ms)).await.map_err(|failure| of_controller(&failure))
         };
         results.push(result(&topic.name).with_outcome(done.await));
     }
-    answered(request, &CreatePartitionsResponse::default().with_results(results))
+    respond(request, &CreatePartitionsResponse::default().with_results(results))
 }
 
 /// Validates one entry of the request and converts it to a topic change.
-fn change<R: Rt>(front: &Front<R>, topic: &CreatePartitionsTopic) -> Result<AlterTopic, Refused> {
+fn change<R: Rt>(front: &Frontend<R>, topic: &CreatePartitionsTopic) -> Result<AlterTopic, Refused> {
     let have = front.core.catalog.borrow().topic(&topic.name).map(|topic| topic.partitions.len());
     let have = have.ok_or_else(|| refused(codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such topic"))?;
     let more = usize::try_from(topic.count).ok().and_then(|count| count.checked_sub(have)).filter(|more| *more > 0);

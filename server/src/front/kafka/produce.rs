@@ -2,19 +2,19 @@
 
 use super::{
     super::{
-        Front,
-        conn::{Answer, Conn, OUTCOME_BYTES, Outcomes, Told as ConnProduceContext},
+        Frontend,
+        conn::{PendingResponse, Conn, OUTCOME_BYTES, Outcomes, ProduceContext as ConnProduceContext},
         dispatch::{BATCHES_FEW, BATCHES_MAX},
     },
     Closed, codes,
     leaders::Leaders,
-    named::Named,
+    topic_ref::TopicRef,
     transactions,
 };
 use crate::{
     catalog::names::NAME_BYTES_MAX,
     kafka::wire::{
-        Answer as _, Request, TopicKey, WireError,
+        ResponseBody as _, Request, TopicKey, WireError,
         produce::{ProducePartitionResponse, ProduceRequest, ProduceResponse, ProduceTopicResponse},
     },
     node::produce::Outcome,
@@ -31,27 +31,27 @@ use std::{collections::BTreeMap, rc::Rc};
 const ZSTD_SINCE: i16 = 7;
 
 /// The data needed to encode the response to an accepted produce request.
-pub(in super::super) struct Told {
+pub(in super::super) struct ResponseContext {
     version: i16,
     correlation_id: i32,
     throttle_ms: u32,
     /// By topic, its partitions, in the order of the request.
-    topics: Vec<(Named, Vec<i32>)>,
+    topics: Vec<(TopicRef, Vec<i32>)>,
     /// Error code for all partitions, if the whole request was rejected.
     refused: Option<i16>,
     /// Error codes of batches rejected before the append, by index in the request.
-    unwanted: BTreeMap<usize, i16>,
+    rejected: BTreeMap<usize, i16>,
 }
 
-impl Told {
+impl ResponseContext {
     /// Encodes the response from the results of the batches, in request order.
-    pub(in super::super) fn answer<R: Rt>(&self, front: &Front<R>, results: &[ProduceResult]) -> Vec<Bytes> {
+    pub(in super::super) fn encode<R: Rt>(&self, front: &Frontend<R>, results: &[ProduceResult]) -> Vec<Bytes> {
         let (mut results, mut leaders) = (results.iter().enumerate(), Leaders::new(front));
         let mut partition = |topic: &str, index: &i32| {
             let (number, result) = results.next().unzip();
             let failure = result.and_then(|result| result.failure.as_ref());
-            let unwanted = number.and_then(|number| self.unwanted.get(&number).copied());
-            let error_code = self.refused.or(unwanted).unwrap_or_else(|| failure.map_or(codes::NONE, codes::of));
+            let rejected = number.and_then(|number| self.rejected.get(&number).copied());
+            let error_code = self.refused.or(rejected).unwrap_or_else(|| failure.map_or(codes::NONE, codes::of));
             let good = result.filter(|_| error_code == codes::NONE);
             ProducePartitionResponse {
                 index: *index,
@@ -61,7 +61,7 @@ impl Told {
                 log_start_offset: good.map_or(-1, |result| result.start_offset as i64),
                 record_errors: failure.map_or_else(Vec::new, codes::record_errors),
                 error_message: failure.map(codes::text),
-                current_leader: leaders.name(error_code, topic, *index),
+                current_leader: leaders.hint(error_code, topic, *index),
             }
         };
         let topics = self.topics.iter().map(|(topic, partitions)| ProduceTopicResponse {
@@ -75,24 +75,24 @@ impl Told {
 }
 
 /// Returns an error code if the request's `acks` value is invalid.
-fn refused(asked: &ProduceRequest) -> Option<i16> {
-    let acks = if asked.transactional_id.is_some() { -1..=-1 } else { -1..=1 };
-    (!acks.contains(&asked.acks)).then_some(codes::INVALID_REQUIRED_ACKS)
+fn refused(req: &ProduceRequest) -> Option<i16> {
+    let acks = if req.transactional_id.is_some() { -1..=-1 } else { -1..=1 };
+    (!acks.contains(&req.acks)).then_some(codes::INVALID_REQUIRED_ACKS)
 }
 
 /// Whether a request without a transactional id has a transactional batch, which could end up in another client's transaction.
-fn is_nobodys_transaction(asked: &ProduceRequest) -> bool {
+fn lacks_transactional_id(req: &ProduceRequest) -> bool {
     let is_transactional =
         |records: Option<Bytes>| records.is_some_and(|records| Header::parse(&records).is_ok_and(|header| header.is_transactional()));
-    asked.transactional_id.is_none() && asked.topics.iter().any(|topic| topic.partitions.iter().any(|p| is_transactional(p.records)))
+    req.transactional_id.is_none() && req.topics.iter().any(|topic| topic.partitions.iter().any(|p| is_transactional(p.records)))
 }
 
 /// Appends the batches of a request and queues its response.
-pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, request: Request, now: Nanos) -> Result<(), Closed> {
+pub(super) async fn handle<R: Rt>(front: &Rc<Frontend<R>>, conn: &Rc<Conn<R>>, request: Request, now: Nanos) -> Result<(), Closed> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
-    let asked = ProduceRequest::read(request.body, version)?;
+    let req = ProduceRequest::read(request.body, version)?;
     let (mut batches, mut empty, mut names, mut bytes) = (0, 0, 0, 0);
-    for topic in asked.topics.iter() {
+    for topic in req.topics.iter() {
         batches += topic.partitions.len();
         empty += usize::from(topic.partitions.is_empty());
         // An id resolves to a name of at most the maximum length.
@@ -104,48 +104,48 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
         return Err(WireError::Elements { what: "PartitionData", limit: BATCHES_MAX }.into());
     }
     let throttle_ms = front.charge(conn, now, Direction::Produce, bytes);
-    let refused = refused(&asked).or_else(|| {
-        let may = asked.transactional_id.as_deref().is_none_or(|id| transactions::may_write(front, conn, id));
-        (!may || is_nobodys_transaction(&asked)).then_some(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    let refused = refused(&req).or_else(|| {
+        let may = req.transactional_id.as_deref().is_none_or(|id| transactions::may_write(front, conn, id));
+        (!may || lacks_transactional_id(&req)).then_some(codes::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     });
-    let topics: Vec<_> = asked.topics.iter().map(|topic| (Named::look_up(front, topic.topic), topic.partitions)).collect();
+    let topics: Vec<_> = req.topics.iter().map(|topic| (TopicRef::look_up(front, topic.topic), topic.partitions)).collect();
     let denied = front.denied(conn, Operation::Write, topics.iter().filter_map(|(topic, _)| topic.known()));
     // The per-batch charge covers one topic name of the maximum length.
     let is_usual = batches <= BATCHES_FEW && empty == 0 && names <= batches * NAME_BYTES_MAX && refused.is_none();
-    let held = if !is_usual {
-        conn.wait_room(now, Conn::defers_nothing).await;
-        Some(front.long.take((batches + empty) * OUTCOME_BYTES + names).await)
+    let permit = if !is_usual {
+        conn.wait_for_capacity(now, Conn::has_no_deferred).await;
+        Some(front.large_requests.take((batches + empty) * OUTCOME_BYTES + names).await)
     } else {
         None
     };
-    let mut told =
-        Told { version, correlation_id, throttle_ms, topics: Vec::with_capacity(asked.topics.len()), refused, unwanted: BTreeMap::new() };
+    let mut context =
+        ResponseContext { version, correlation_id, throttle_ms, topics: Vec::with_capacity(req.topics.len()), refused, rejected: BTreeMap::new() };
     let mut joined =
-        if refused.is_some() { Vec::new() } else { transactions::join_of(front, conn, &asked, &topics, version, &denied).await }
+        if refused.is_some() { Vec::new() } else { transactions::verify_produce(front, conn, &req, &topics, version, &denied).await }
             .into_iter();
     let mut outcomes = Vec::with_capacity(batches);
     for (topic, partitions) in topics {
         let refusal = topic.refusal(&denied);
-        for partition in partitions.iter().filter(|_| told.refused.is_none()) {
+        for partition in partitions.iter().filter(|_| context.refused.is_none()) {
             let joined = joined.next().transpose();
             // The topic may have been recreated while earlier batches waited.
-            let refusal = refusal.or_else(|| (!topic.is_still(front)).then_some(codes::UNKNOWN_TOPIC_ID));
+            let refusal = refusal.or_else(|| (!topic.is_current(front)).then_some(codes::UNKNOWN_TOPIC_ID));
             let refusal =
                 refusal.or_else(|| is_too_new(partition.records.as_ref(), version).then_some(codes::UNSUPPORTED_COMPRESSION_TYPE));
             let ended = match refusal.map_or(joined, Err) {
                 Ok(ended) => ended,
                 Err(code) => {
-                    told.unwanted.insert(outcomes.len(), code);
+                    context.rejected.insert(outcomes.len(), code);
                     outcomes.push(Outcome::Done(Err(Failure::new(Code::BadBatch, reason(code), "see the error's code"))));
                     continue;
                 }
             };
-            outcomes.push(append(front, topic.name(), partition.index, partition.records, asked.acks == -1, ended).await);
+            outcomes.push(append(front, topic.name(), partition.index, partition.records, req.acks == -1, ended).await);
         }
         // Copy, to avoid pinning the receive buffer.
-        told.topics.push((topic.kept(), partitions.iter().map(|p| p.index).collect()));
+        context.topics.push((topic.detached(), partitions.iter().map(|p| p.index).collect()));
     }
-    if asked.acks == 0 {
+    if req.acks == 0 {
         let failed = outcomes.iter().find_map(|outcome| match outcome {
             Outcome::Done(Err(failure)) => Some(failure.message.clone()),
             _ => None,
@@ -154,7 +154,7 @@ pub(super) async fn take<R: Rt>(front: &Rc<Front<R>>, conn: &Rc<Conn<R>>, reques
     }
     let outcomes =
         if outcomes.len() == 1 { outcomes.pop().map_or(Outcomes::Many(Vec::new()), Outcomes::One) } else { Outcomes::Many(outcomes) };
-    conn.push(Answer::Produced { told: ConnProduceContext::Kafka(Box::new(told)), began: now, outcomes, held });
+    conn.push(PendingResponse::Produced { context: ConnProduceContext::Kafka(Box::new(context)), began: now, outcomes, permit });
     Ok(())
 }
 
@@ -177,7 +177,7 @@ fn is_too_new(records: Option<&Bytes>, version: i16) -> bool {
 }
 
 async fn append<R: Rt>(
-    front: &Rc<Front<R>>,
+    front: &Rc<Frontend<R>>,
     topic: &str,
     partition: i32,
     records: Option<Bytes>,

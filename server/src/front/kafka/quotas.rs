@@ -3,14 +3,14 @@
 //! These are the quotas of `millpond quota`: per client id, per user, per pair of both, or defaults. They apply per core, where Kafka's apply per broker. IP and request time quotas are not supported.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded,
     groups::text,
     outcome::{Outcome as _, Refused, of_controller, refused},
     topics::{CHANGE_MAX, change},
 };
 use crate::{
-    catalog::{Quota, Whose, quotas::to_wire},
+    catalog::{Quota, QuotaEntity, quotas::to_wire},
     kafka::wire::{Request, WireError},
     node::meta::Change,
     security::acl::Operation,
@@ -37,37 +37,37 @@ const FETCH: &str = "consumer_byte_rate";
 const QUOTA_BYTES: usize = 1024;
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
     front.core.catalog.borrow().quotas().count() * QUOTA_BYTES
 }
 
 /// Handles DescribeClientQuotas.
-pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DescribeClientQuotasRequest = decoded(request)?;
+pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DescribeClientQuotasRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::DescribeConfigs) {
         let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to describe quotas");
-        return answered(request, &DescribeClientQuotasResponse::default().with_outcome(Err(why)).with_entries(None));
+        return respond(request, &DescribeClientQuotasResponse::default().with_outcome(Err(why)).with_entries(None));
     }
-    if let Err(refused) = check_components(&asked.components) {
-        return answered(request, &DescribeClientQuotasResponse::default().with_outcome(Err(refused)).with_entries(None));
+    if let Err(refused) = check_components(&req.components) {
+        return respond(request, &DescribeClientQuotasResponse::default().with_outcome(Err(refused)).with_entries(None));
     }
-    look_elsewhere(front).await;
+    refresh_catalog(front).await;
     let catalog = front.core.catalog.borrow();
-    let found = catalog.quotas().filter(|(whose, _)| is_asked(&asked.components, asked.strict, whose));
-    let entries = found.map(|(whose, quota)| {
-        let entity = parts(whose).map(|(kind, name)| {
+    let found = catalog.quotas().filter(|(owner, _)| matches_filter(&req.components, req.strict, owner));
+    let entries = found.map(|(owner, quota)| {
+        let entity = parts(owner).map(|(kind, name)| {
             let name = (!name.is_empty()).then(|| text(name));
             EntityData::default().with_entity_type(text(kind)).with_entity_name(name)
         });
         EntryData::default().with_entity(entity.collect()).with_values(values(quota))
     });
-    answered(request, &DescribeClientQuotasResponse::default().succeeded().with_entries(Some(entries.collect())))
+    respond(request, &DescribeClientQuotasResponse::default().succeeded().with_entries(Some(entries.collect())))
 }
 
 /// Returns the entity types and names of a quota; an empty name is the default entity.
-fn parts(whose: &Whose) -> impl Iterator<Item = (&'static str, &str)> {
-    let user = whose.user.as_deref().map(|user| (USER, user));
-    user.into_iter().chain(whose.client.as_deref().map(|client| (CLIENT_ID, client)))
+fn parts(owner: &QuotaEntity) -> impl Iterator<Item = (&'static str, &str)> {
+    let user = owner.user.as_deref().map(|user| (USER, user));
+    user.into_iter().chain(owner.client.as_deref().map(|client| (CLIENT_ID, client)))
 }
 
 /// How the name of a user or a client id is matched.
@@ -97,24 +97,24 @@ fn check_components(components: &[ComponentData]) -> Result<(), Refused> {
 }
 
 /// Whether a quota's entity matches all components and, if `strict`, has no others.
-fn is_asked(components: &[ComponentData], strict: bool, whose: &Whose) -> bool {
+fn matches_filter(components: &[ComponentData], strict: bool, owner: &QuotaEntity) -> bool {
     let fits = |component: &ComponentData| {
-        parts(whose).filter(|(kind, _)| *kind == &*component.entity_type).any(|(_, name)| match component.match_type {
+        parts(owner).filter(|(kind, _)| *kind == &*component.entity_type).any(|(_, name)| match component.match_type {
             EXACT => !name.is_empty() && component._match.as_deref() == Some(name),
             DEFAULT => name.is_empty(),
             _ => true,
         })
     };
-    components.iter().all(fits) && !(strict && components.len() != parts(whose).count())
+    components.iter().all(fits) && !(strict && components.len() != parts(owner).count())
 }
 
 /// Parses the entity of an entry.
-fn whose(entry: &AlterEntry) -> Result<Whose, &'static str> {
-    let mut whose = Whose { user: None, client: None };
+fn parse_entity(entry: &AlterEntry) -> Result<QuotaEntity, &'static str> {
+    let mut owner = QuotaEntity { user: None, client: None };
     for entity in &entry.entity {
         let kept = match &*entity.entity_type {
-            USER => &mut whose.user,
-            CLIENT_ID => &mut whose.client,
+            USER => &mut owner.user,
+            CLIENT_ID => &mut owner.client,
             _ => return Err("only users and client ids can have quotas"),
         };
         // A null name is the default entity; an empty name is invalid.
@@ -123,7 +123,7 @@ fn whose(entry: &AlterEntry) -> Result<Whose, &'static str> {
             return Err("a quota entity has at most one user and one client id, with non-empty names");
         }
     }
-    if entry.entity.is_empty() { Err("a quota entity needs a user, a client id, or both") } else { Ok(whose) }
+    if entry.entity.is_empty() { Err("a quota entity needs a user, a client id, or both") } else { Ok(owner) }
 }
 
 fn values(quota: Quota) -> Vec<ValueData> {
@@ -132,14 +132,14 @@ fn values(quota: Quota) -> Vec<ValueData> {
 }
 
 /// Handles AlterClientQuotas, applying entries in order with one result each.
-pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: AlterClientQuotasRequest = decoded(request)?;
+pub(super) async fn alter<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: AlterClientQuotasRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::AlterConfigs);
-    look_elsewhere(front).await;
-    let mut entries = Vec::with_capacity(asked.entries.len());
-    for entry in asked.entries {
+    refresh_catalog(front).await;
+    let mut entries = Vec::with_capacity(req.entries.len());
+    for entry in req.entries {
         let done = if may {
-            alter_one(front, &entry, asked.validate_only).await
+            alter_one(front, &entry, req.validate_only).await
         } else {
             Err(refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to alter quotas"))
         };
@@ -147,25 +147,25 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
             entry.entity.into_iter().map(|e| AlteredEntity::default().with_entity_type(e.entity_type).with_entity_name(e.entity_name));
         entries.push(Altered::default().with_entity(entity.collect()).with_outcome(done));
     }
-    answered(request, &AlterClientQuotasResponse::default().with_entries(entries))
+    respond(request, &AlterClientQuotasResponse::default().with_entries(entries))
 }
 
-async fn alter_one<R: Rt>(front: &Rc<Front<R>>, entry: &AlterEntry, dry_run: bool) -> Result<(), Refused> {
+async fn alter_one<R: Rt>(front: &Rc<Frontend<R>>, entry: &AlterEntry, dry_run: bool) -> Result<(), Refused> {
     let refuse = |why: &str| refused(codes::INVALID_REQUEST, why);
-    let whose = whose(entry).map_err(refuse)?;
-    let there = front.core.catalog.borrow().quota(&whose);
-    let quota = entry.ops.iter().try_fold(there, with).map_err(refuse)?;
+    let owner = parse_entity(entry).map_err(refuse)?;
+    let there = front.core.catalog.borrow().quota(&owner);
+    let quota = entry.ops.iter().try_fold(there, apply_op).map_err(refuse)?;
     if dry_run {
         return Ok(());
     }
-    let wanted = to_wire(&whose, quota);
+    let wanted = to_wire(&owner, quota);
     let alter = (Kind::AlterQuota, |_| wanted.clone());
     let done: Result<Done, Failure> = change(front, alter, (Change::Quota, |_| Done {}), CHANGE_MAX).await;
     done.map(drop).map_err(|failure| of_controller(&failure))
 }
 
 /// Applies one operation to a quota. Rates below one byte per second are rejected, since they would block all traffic.
-fn with(quota: Quota, op: &OpData) -> Result<Quota, &'static str> {
+fn apply_op(quota: Quota, op: &OpData) -> Result<Quota, &'static str> {
     let rate = match op {
         OpData { remove: true, .. } => 0,
         OpData { value, .. } if *value >= 1.0 && value.is_finite() && value.fract() == 0.0 => *value as u64,
@@ -191,28 +191,28 @@ mod tests {
 
     #[test]
     fn filters_match_quota_entities() {
-        let [one, two, default] = ["one", "two", ""].map(Whose::client);
-        let hers = Whose { user: Some("ann".into()), ..one.clone() };
+        let [one, two, default] = ["one", "two", ""].map(QuotaEntity::client);
+        let with_user = QuotaEntity { user: Some("ann".into()), ..one.clone() };
         let exact = [component(CLIENT_ID, 0, Some("one"))];
-        assert!(is_asked(&exact, true, &one) && !is_asked(&exact, false, &two) && !is_asked(&exact, false, &default));
-        assert!(is_asked(&exact, false, &hers) && !is_asked(&exact, true, &hers), "a strict filter rejects the extra user component");
+        assert!(matches_filter(&exact, true, &one) && !matches_filter(&exact, false, &two) && !matches_filter(&exact, false, &default));
+        assert!(matches_filter(&exact, false, &with_user) && !matches_filter(&exact, true, &with_user), "a strict filter rejects the extra user component");
         let any_default = [component(CLIENT_ID, 1, None)];
-        assert!(is_asked(&any_default, true, &default) && !is_asked(&any_default, false, &one));
+        assert!(matches_filter(&any_default, true, &default) && !matches_filter(&any_default, false, &one));
         let any = [component(CLIENT_ID, 2, None)];
-        assert!(is_asked(&any, true, &default) && is_asked(&any, true, &one));
-        assert!(is_asked(&[], false, &one) && !is_asked(&[], true, &one), "an empty strict filter matches nothing");
-        assert!(!is_asked(&[component(USER, 2, None)], false, &one) && is_asked(&[component(USER, 2, None)], false, &hers));
+        assert!(matches_filter(&any, true, &default) && matches_filter(&any, true, &one));
+        assert!(matches_filter(&[], false, &one) && !matches_filter(&[], true, &one), "an empty strict filter matches nothing");
+        assert!(!matches_filter(&[component(USER, 2, None)], false, &one) && matches_filter(&[component(USER, 2, None)], false, &with_user));
         let both = [component(CLIENT_ID, 2, None), component(USER, 0, Some("ann"))];
-        assert!(!is_asked(&both, false, &one) && is_asked(&both, true, &hers));
-        assert!(!is_asked(&[component("ip", 2, None)], false, &hers));
+        assert!(!matches_filter(&both, false, &one) && matches_filter(&both, true, &with_user));
+        assert!(!matches_filter(&[component("ip", 2, None)], false, &with_user));
     }
 
     #[test]
     fn quota_entities_are_validated() {
         let entity = |kind: &str, name: Option<&str>| Entity::default().with_entity_type(text(kind)).with_entity_name(name.map(text));
-        let of = |entity: Vec<Entity>| whose(&AlterEntry::default().with_entity(entity));
-        assert_eq!(of(vec![entity(USER, Some("ann"))]), Ok(Whose { user: Some("ann".into()), client: None }));
-        assert_eq!(of(vec![entity(CLIENT_ID, None), entity(USER, None)]), Ok(Whose { user: Some("".into()), client: Some("".into()) }));
+        let of = |entity: Vec<Entity>| parse_entity(&AlterEntry::default().with_entity(entity));
+        assert_eq!(of(vec![entity(USER, Some("ann"))]), Ok(QuotaEntity { user: Some("ann".into()), client: None }));
+        assert_eq!(of(vec![entity(CLIENT_ID, None), entity(USER, None)]), Ok(QuotaEntity { user: Some("".into()), client: Some("".into()) }));
         let wrong = [vec![], vec![entity("ip", None)], vec![entity(USER, Some(""))], vec![entity(USER, Some("a")), entity(USER, None)]];
         wrong.into_iter().for_each(|entities| assert!(of(entities).is_err()));
     }
@@ -220,10 +220,10 @@ mod tests {
     #[test]
     fn a_quota_is_changed_key_by_key() {
         let op = |key: &str, value: f64, remove| OpData::default().with_key(text(key)).with_value(value).with_remove(remove);
-        let quota = with(Quota::default(), &op(PRODUCE, 1024.0, false)).expect("a rate");
+        let quota = apply_op(Quota::default(), &op(PRODUCE, 1024.0, false)).expect("a rate");
         assert_eq!(quota, Quota { produce_bytes_per_s: 1024, fetch_bytes_per_s: 0 });
-        let both = with(quota, &op(FETCH, 7.0, false)).expect("a rate");
-        assert_eq!(with(both, &op(PRODUCE, 0.0, true)), Ok(Quota { produce_bytes_per_s: 0, fetch_bytes_per_s: 7 }));
+        let both = apply_op(quota, &op(FETCH, 7.0, false)).expect("a rate");
+        assert_eq!(apply_op(both, &op(PRODUCE, 0.0, true)), Ok(Quota { produce_bytes_per_s: 0, fetch_bytes_per_s: 7 }));
         for wrong in [
             op(FETCH, 7.9, false),
             op(PRODUCE, 0.0, false),
@@ -231,8 +231,8 @@ mod tests {
             op(PRODUCE, f64::NAN, false),
             op(PRODUCE, f64::INFINITY, false),
         ] {
-            assert!(with(quota, &wrong).is_err());
+            assert!(apply_op(quota, &wrong).is_err());
         }
-        assert!(with(quota, &op("request_percentage", 50.0, false)).is_err());
+        assert!(apply_op(quota, &op("request_percentage", 50.0, false)).is_err());
     }
 }

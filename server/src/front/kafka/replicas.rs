@@ -3,12 +3,12 @@
 //! Reassignment is asynchronous, as with `millpond cluster rebalance`. Success means that the catalog has the new target replicas; the listing shows partitions that have not reached their target. A node's data directory is reported as its only log directory.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded,
     groups::text,
     metadata::{self, broker_id},
     outcome::{Outcome as _, of_controller, refused},
-    topics::{allowed, alter_topic},
+    topics::{change_timeout, alter_topic},
 };
 use crate::{
     catalog::{Partition, Replica, Replicas},
@@ -43,10 +43,10 @@ const DESCRIBED_MAX: usize = 2_000;
 /// Estimated memory per partition in a response, decoded plus encoded, in bytes.
 const PARTITION_BYTES: usize = 256;
 /// Poll interval while waiting for preferred leaders.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Estimates the memory of a response that lists all partitions, in bytes.
-pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
     front.core.catalog.borrow().partitions() * PARTITION_BYTES
 }
 
@@ -55,10 +55,10 @@ fn brokers<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Vec<BrokerId>
 }
 
 /// Handles DescribeTopicPartitions: topics in name order, starting at the cursor.
-pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DescribeTopicPartitionsRequest = decoded(request)?;
-    look_elsewhere(front).await;
-    let mut names: BTreeSet<String> = asked.topics.iter().map(|topic| topic.name.to_string()).collect();
+pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DescribeTopicPartitionsRequest = decoded(request)?;
+    refresh_catalog(front).await;
+    let mut names: BTreeSet<String> = req.topics.iter().map(|topic| topic.name.to_string()).collect();
     let denied = if names.is_empty() {
         let may = |name: &str| front.may(conn, Operation::Describe, ResourceType::Topic, name);
         names = front.core.catalog.borrow().topics().filter(|topic| may(&topic.name)).map(|topic| topic.name.clone()).collect();
@@ -66,12 +66,12 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
     } else {
         front.denied(conn, Operation::Describe, names.iter().map(String::as_str))
     };
-    metadata::learn(front, names.iter().filter(|name| !denied.contains(*name))).await;
-    let (first, mut skip) = match &asked.cursor {
+    metadata::refresh_leaders(front, names.iter().filter(|name| !denied.contains(*name))).await;
+    let (first, mut skip) = match &req.cursor {
         Some(cursor) => (cursor.topic_name.to_string(), usize::try_from(cursor.partition_index).unwrap_or(0)),
         None => (String::new(), 0),
     };
-    let mut left = usize::try_from(asked.response_partition_limit).unwrap_or(0).clamp(1, DESCRIBED_MAX);
+    let mut left = usize::try_from(req.response_partition_limit).unwrap_or(0).clamp(1, DESCRIBED_MAX);
     let mut response = DescribeTopicPartitionsResponse::default();
     for name in names.range(first.clone()..) {
         let skipped = if *name == first { std::mem::take(&mut skip) } else { 0 };
@@ -84,7 +84,7 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
         let topic = if denied.contains(name) {
             metadata::missing(name, codes::TOPIC_AUTHORIZATION_FAILED)
         } else {
-            metadata::named(front, name, false).await
+            metadata::by_name(front, name, false).await
         };
         let some = topic.partitions.iter().skip(skipped).take(left);
         let ids = |nodes: &[i32]| nodes.iter().copied().map(BrokerId).collect::<Vec<_>>();
@@ -108,13 +108,13 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             break;
         }
     }
-    answered(request, &response)
+    respond(request, &response)
 }
 
 /// The partitions that a request names, or all.
-struct Wanted(Option<BTreeMap<String, BTreeSet<i32>>>);
+struct PartitionFilter(Option<BTreeMap<String, BTreeSet<i32>>>);
 
-impl Wanted {
+impl PartitionFilter {
     fn of(topics: Option<impl Iterator<Item = (TopicName, Vec<i32>)>>) -> Self {
         Self(topics.map(|topics| topics.map(|(name, partitions)| (name.to_string(), partitions.into_iter().collect())).collect()))
     }
@@ -126,30 +126,30 @@ impl Wanted {
 }
 
 /// Handles AlterPartitionReassignments: starts or cancels reassignments.
-pub(super) async fn reassign<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: AlterPartitionReassignmentsRequest = decoded(request)?;
+pub(super) async fn reassign<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: AlterPartitionReassignmentsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Alter) {
         let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to reassign partitions");
-        return answered(request, &AlterPartitionReassignmentsResponse::default().with_outcome(Err(why)));
+        return respond(request, &AlterPartitionReassignmentsResponse::default().with_outcome(Err(why)));
     }
-    look_elsewhere(front).await;
-    let allowed = allowed(asked.timeout_ms);
+    refresh_catalog(front).await;
+    let timeout = change_timeout(req.timeout_ms);
     // Version 0 cannot forbid a change of the replication factor.
-    let may_grow = request.header.version < 1 || asked.allow_replication_factor_change;
-    let mut responses = Vec::with_capacity(asked.topics.len());
-    for topic in asked.topics {
-        responses.push(reassign_topic(front, topic, may_grow, allowed).await);
+    let may_grow = request.header.version < 1 || req.allow_replication_factor_change;
+    let mut responses = Vec::with_capacity(req.topics.len());
+    for topic in req.topics {
+        responses.push(reassign_topic(front, topic, may_grow, timeout).await);
     }
     let response = AlterPartitionReassignmentsResponse::default().succeeded().with_responses(responses);
-    answered(request, &response.with_allow_replication_factor_change(may_grow))
+    respond(request, &response.with_allow_replication_factor_change(may_grow))
 }
 
 /// Applies the valid reassignments of a topic as one catalog change.
 async fn reassign_topic<R: Rt>(
-    front: &Rc<Front<R>>,
+    front: &Rc<Frontend<R>>,
     topic: ReassignableTopic,
     may_grow: bool,
-    allowed: Duration,
+    timeout: Duration,
 ) -> ReassignableTopicResponse {
     let mut placements = Vec::new();
     let mut responses: Vec<ReassignablePartitionResponse> = Vec::with_capacity(topic.partitions.len());
@@ -165,7 +165,7 @@ async fn reassign_topic<R: Rt>(
     }
     if !placements.is_empty() {
         let change = AlterTopic { name: topic.name.to_string(), placements, ..AlterTopic::default() };
-        if let Err(failure) = alter_topic(front, change, allowed).await {
+        if let Err(failure) = alter_topic(front, change, timeout).await {
             for response in responses.iter_mut().filter(|response| response.error_code == codes::NONE) {
                 *response = response.clone().with_outcome(Err(of_controller(&failure)));
             }
@@ -175,17 +175,17 @@ async fn reassign_topic<R: Rt>(
 }
 
 fn placement<R: Rt>(
-    front: &Front<R>,
+    front: &Frontend<R>,
     topic: &str,
-    asked: &ReassignablePartition,
+    req: &ReassignablePartition,
     may_grow: bool,
 ) -> Result<Placement, (i16, &'static str)> {
     let catalog = front.core.catalog.borrow();
-    let partition = u32::try_from(asked.partition_index).unwrap_or(u32::MAX);
+    let partition = u32::try_from(req.partition_index).unwrap_or(u32::MAX);
     let known = catalog.topic(topic).and_then(|topic| topic.partitions.get(partition as usize));
     let known = known.ok_or((codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"))?;
-    let Some(brokers) = &asked.replicas else {
-        if known.replicas.as_ref().is_none_or(|replicas| replicas.is_settled()) {
+    let Some(brokers) = &req.replicas else {
+        if known.replicas.as_ref().is_none_or(|replicas| replicas.is_converged()) {
             return Err((codes::NO_REASSIGNMENT_IN_PROGRESS, "no reassignment is in progress for this partition"));
         }
         return Ok(Placement { partition, nodes: Vec::new() });
@@ -202,24 +202,24 @@ fn placement<R: Rt>(
 }
 
 /// Handles ListPartitionReassignments.
-pub(super) async fn reassignments<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: ListPartitionReassignmentsRequest = decoded(request)?;
+pub(super) async fn reassignments<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: ListPartitionReassignmentsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
         let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to list reassignments");
-        return answered(request, &ListPartitionReassignmentsResponse::default().with_outcome(Err(why)));
+        return respond(request, &ListPartitionReassignmentsResponse::default().with_outcome(Err(why)));
     }
-    look_elsewhere(front).await;
-    let wanted = Wanted::of(asked.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes))));
+    refresh_catalog(front).await;
+    let wanted = PartitionFilter::of(req.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes))));
     let mut topics = Vec::new();
     for topic in front.core.catalog.borrow().topics() {
         let moving = topic.partitions.iter().enumerate().filter(|(number, _)| wanted.has(&topic.name, *number));
-        let moving = moving.filter_map(|(number, p)| Some((number, p.replicas.as_ref().filter(|replicas| !replicas.is_settled())?)));
+        let moving = moving.filter_map(|(number, p)| Some((number, p.replicas.as_ref().filter(|replicas| !replicas.is_converged())?)));
         let partitions: Vec<_> = moving.map(|(number, replicas)| ongoing(number as i32, replicas)).collect();
         if !partitions.is_empty() {
             topics.push(OngoingTopicReassignment::default().with_name(TopicName(text(&topic.name))).with_partitions(partitions));
         }
     }
-    answered(request, &ListPartitionReassignmentsResponse::default().succeeded().with_topics(topics))
+    respond(request, &ListPartitionReassignmentsResponse::default().succeeded().with_topics(topics))
 }
 
 fn ongoing(number: i32, replicas: &Replicas) -> OngoingPartitionReassignment {
@@ -233,91 +233,91 @@ fn ongoing(number: i32, replicas: &Replicas) -> OngoingPartitionReassignment {
 }
 
 /// Handles ElectLeaders by waiting for the automatic transfer to the preferred leaders.
-pub(super) async fn elect<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn elect<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     const PREFERRED: i8 = 0;
     const UNCLEAN: i8 = 1;
-    let asked: ElectLeadersRequest = decoded(request)?;
+    let req: ElectLeadersRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Alter) {
-        return answered(request, &not_elected(request.header.version, asked, codes::CLUSTER_AUTHORIZATION_FAILED));
+        return respond(request, &not_elected(request.header.version, req, codes::CLUSTER_AUTHORIZATION_FAILED));
     }
-    if ![PREFERRED, UNCLEAN].contains(&asked.election_type) {
-        return answered(request, &not_elected(request.header.version, asked, codes::INVALID_REQUEST));
+    if ![PREFERRED, UNCLEAN].contains(&req.election_type) {
+        return respond(request, &not_elected(request.header.version, req, codes::INVALID_REQUEST));
     }
-    let unclean = asked.election_type == UNCLEAN;
-    let named: BTreeMap<String, Vec<i32>> = match &asked.topic_partitions {
+    let unclean = req.election_type == UNCLEAN;
+    let named: BTreeMap<String, Vec<i32>> = match &req.topic_partitions {
         Some(topics) => topics.iter().map(|topic| (topic.topic.to_string(), topic.partitions.clone())).collect(),
         None => {
             let catalog = front.core.catalog.borrow();
             catalog.topics().map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect())).collect()
         }
     };
-    let until = front.core.rt.mono().saturating_add(allowed(asked.timeout_ms).as_nanos() as u64);
-    let begun: Vec<(&str, i32, Stand)> =
-        named.iter().flat_map(|(topic, all)| all.iter().map(|p| (topic.as_str(), *p, stand(front, topic, *p)))).collect();
-    let is_late = |(topic, partition, _): &(&str, i32, Stand)| matches!(stand(front, topic, *partition), Stand::Other);
+    let until = front.core.rt.mono().saturating_add(change_timeout(req.timeout_ms).as_nanos() as u64);
+    let begun: Vec<(&str, i32, LeaderState)> =
+        named.iter().flat_map(|(topic, all)| all.iter().map(|p| (topic.as_str(), *p, leader_state(front, topic, *p)))).collect();
+    let is_late = |(topic, partition, _): &(&str, i32, LeaderState)| matches!(leader_state(front, topic, *partition), LeaderState::Other);
     while !unclean && front.core.rt.mono() < until && !front.core.stopping.get() && begun.iter().any(is_late) {
-        front.core.rt.sleep(LOOK_EVERY).await;
+        front.core.rt.sleep(ELECTION_POLL).await;
     }
     let mut results: BTreeMap<&str, Vec<PartitionResult>> = BTreeMap::new();
     for (topic, partition, before) in begun {
-        let (code, why) = elected(&before, &stand(front, topic, partition), unclean);
+        let (code, why) = elected(&before, &leader_state(front, topic, partition), unclean);
         // A request for all partitions omits those that needed no election.
-        if code != codes::ELECTION_NOT_NEEDED || asked.topic_partitions.is_some() {
+        if code != codes::ELECTION_NOT_NEEDED || req.topic_partitions.is_some() {
             let done = if code == codes::NONE { Ok(()) } else { Err(refused(code, why)) };
             results.entry(topic).or_default().push(PartitionResult::default().with_partition_id(partition).with_outcome(done));
         }
     }
     let result =
         |(topic, partitions)| ReplicaElectionResult::default().with_topic(TopicName(text(topic))).with_partition_result(partitions);
-    answered(request, &ElectLeadersResponse::default().with_replica_election_results(results.into_iter().map(result).collect()))
+    respond(request, &ElectLeadersResponse::default().with_replica_election_results(results.into_iter().map(result).collect()))
 }
 
 /// The response to a request that is refused as a whole: from version 1 on with a code of its own, too.
-fn not_elected(version: i16, asked: ElectLeadersRequest, code: i16) -> ElectLeadersResponse {
+fn not_elected(version: i16, req: ElectLeadersRequest, code: i16) -> ElectLeadersResponse {
     let partition = |n: i32| PartitionResult::default().with_partition_id(n).with_error_code(code);
     let result = |topic: TopicPartitions| {
         let partitions = topic.partitions.into_iter().map(partition).collect();
         ReplicaElectionResult::default().with_topic(topic.topic).with_partition_result(partitions)
     };
-    let results = asked.topic_partitions.unwrap_or_default().into_iter().map(result).collect();
+    let results = req.topic_partitions.unwrap_or_default().into_iter().map(result).collect();
     let response = ElectLeadersResponse::default().with_replica_election_results(results);
     if version >= 1 { response.with_error_code(code) } else { response }
 }
 
 /// A partition's current leader, relative to its preferred one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stand {
+enum LeaderState {
     Unknown,
     /// The preferred replica leads.
     Preferred,
     /// Another replica leads.
     Other,
     /// No leader is known.
-    Nobody,
+    Leaderless,
 }
 
-fn stand<R: Rt>(front: &Front<R>, topic: &str, partition: i32) -> Stand {
+fn leader_state<R: Rt>(front: &Frontend<R>, topic: &str, partition: i32) -> LeaderState {
     let catalog = front.core.catalog.borrow();
     let number = usize::try_from(partition).unwrap_or(usize::MAX);
-    let Some(p) = catalog.topic(topic).and_then(|topic| topic.partitions.get(number)) else { return Stand::Unknown };
+    let Some(p) = catalog.topic(topic).and_then(|topic| topic.partitions.get(number)) else { return LeaderState::Unknown };
     if p.replicas.is_none() {
-        return Stand::Preferred;
+        return LeaderState::Preferred;
     }
     match front.core.leader_of(p.group) {
-        Some(leader) if leader.0 == p.preferred() => Stand::Preferred,
-        Some(_) => Stand::Other,
-        None => Stand::Nobody,
+        Some(leader) if leader.0 == p.preferred() => LeaderState::Preferred,
+        Some(_) => LeaderState::Other,
+        None => LeaderState::Leaderless,
     }
 }
 
-fn elected(before: &Stand, after: &Stand, unclean: bool) -> (i16, &'static str) {
+fn elected(before: &LeaderState, after: &LeaderState, unclean: bool) -> (i16, &'static str) {
     match (before, after) {
-        (_, Stand::Unknown) => (codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"),
-        (Stand::Preferred, Stand::Preferred) => (codes::ELECTION_NOT_NEEDED, "the preferred replica is already the leader"),
-        (_, Stand::Preferred | Stand::Other) if unclean => (codes::ELECTION_NOT_NEEDED, "the partition has a leader"),
-        (_, Stand::Preferred) => (codes::NONE, ""),
-        (_, Stand::Other) => (codes::PREFERRED_LEADER_NOT_AVAILABLE, "the preferred replica is not available yet"),
-        (_, Stand::Nobody) => (
+        (_, LeaderState::Unknown) => (codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"),
+        (LeaderState::Preferred, LeaderState::Preferred) => (codes::ELECTION_NOT_NEEDED, "the preferred replica is already the leader"),
+        (_, LeaderState::Preferred | LeaderState::Other) if unclean => (codes::ELECTION_NOT_NEEDED, "the partition has a leader"),
+        (_, LeaderState::Preferred) => (codes::NONE, ""),
+        (_, LeaderState::Other) => (codes::PREFERRED_LEADER_NOT_AVAILABLE, "the preferred replica is not available yet"),
+        (_, LeaderState::Leaderless) => (
             codes::ELIGIBLE_LEADERS_NOT_AVAILABLE,
             "the partition has no leader: a majority of its replicas is needed; if they are permanently lost, see `millpond node recover`",
         ),
@@ -325,16 +325,16 @@ fn elected(before: &Stand, after: &Stand, unclean: bool) -> (i16, &'static str) 
 }
 
 /// Handles DescribeLogDirs: local partition sizes and disk space.
-pub(super) async fn log_dirs<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DescribeLogDirsRequest = decoded(request)?;
+pub(super) async fn log_dirs<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DescribeLogDirsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
         let refused = DescribeLogDirsResponse::default();
         // Before version 3 there is no error code field, so the response is just empty.
         let code = if request.header.version >= 3 { codes::CLUSTER_AUTHORIZATION_FAILED } else { codes::NONE };
-        return answered(request, &refused.with_error_code(code));
+        return respond(request, &refused.with_error_code(code));
     }
     let core = &front.core;
-    let wanted = Wanted::of(asked.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions))));
+    let wanted = PartitionFilter::of(req.topics.map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions))));
     let sizes = core.sizes_here().await;
     let mut topics = Vec::new();
     for topic in core.catalog.borrow().topics() {
@@ -352,5 +352,5 @@ pub(super) async fn log_dirs<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
         Ok(space) => result.with_total_bytes(space.total as i64).with_usable_bytes(space.free as i64),
         Err(_) => result.with_total_bytes(-1).with_usable_bytes(-1),
     };
-    answered(request, &DescribeLogDirsResponse::default().with_results(vec![result.with_topics(topics)]))
+    respond(request, &DescribeLogDirsResponse::default().with_results(vec![result.with_topics(topics)]))
 }

@@ -2,11 +2,11 @@
 
 use super::{
     super::{
-        Front,
+        Frontend,
         conn::Conn,
-        login::{self, Failed, Way},
+        login::{self, LoginError, SaslMechanism},
     },
-    answered, codes, decoded,
+    respond, codes, decoded,
     outcome::Outcome as _,
 };
 use crate::kafka::wire::{Request, StrBytes, WireError, versions};
@@ -22,26 +22,26 @@ pub(super) fn is_login(request: &Request) -> bool {
 
 /// Handles SaslHandshake, which selects the mechanism.
 pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: SaslHandshakeRequest = decoded(request)?;
-    let error_code = if login::choose(conn, &asked.mechanism) { codes::NONE } else { codes::UNSUPPORTED_SASL_MECHANISM };
-    let names = Way::all(conn).map(|way| StrBytes::from_static_str(way.name())).collect();
-    answered(request, &SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names))
+    let req: SaslHandshakeRequest = decoded(request)?;
+    let error_code = if login::choose(conn, &req.mechanism) { codes::NONE } else { codes::UNSUPPORTED_SASL_MECHANISM };
+    let names = SaslMechanism::all(conn).map(|way| StrBytes::from_static_str(way.name())).collect();
+    respond(request, &SaslHandshakeResponse::default().with_error_code(error_code).with_mechanisms(names))
 }
 
 /// Handles SaslAuthenticate, one step of the exchange.
-pub(super) async fn authenticate<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: SaslAuthenticateRequest = decoded(request)?;
+pub(super) async fn authenticate<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: SaslAuthenticateRequest = decoded(request)?;
     let response = SaslAuthenticateResponse::default();
-    let response = match login::say(front, conn, &asked.auth_bytes).await {
-        Ok(said) => response.succeeded().with_auth_bytes(said.into()),
-        Err(Failed::OutOfTurn) => {
+    let response = match login::advance(front, conn, &req.auth_bytes).await {
+        Ok(auth_bytes) => response.succeeded().with_auth_bytes(auth_bytes.into()),
+        Err(LoginError::IllegalState) => {
             let why = StrBytes::from_static_str("SaslAuthenticate comes after SaslHandshake, once");
             response.with_error_code(codes::ILLEGAL_SASL_STATE).with_error_message(Some(why))
         }
-        Err(Failed::Refused(refused)) => {
+        Err(LoginError::Refused(refused)) => {
             let why = StrBytes::from_string(format!("authentication failed: {refused}"));
             response.with_error_code(codes::SASL_AUTHENTICATION_FAILED).with_error_message(Some(why))
         }
     };
-    answered(request, &response)
+    respond(request, &response)
 }

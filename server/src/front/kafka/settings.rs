@@ -5,13 +5,13 @@
 //! Topics have the settings of [`crate::catalog::settings`], nodes those of [`super::node_settings`], which cannot be changed by requests.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded,
     groups::text,
     metadata::{brokers, cluster_operations, controller},
     node_settings,
     outcome::{Outcome as _, Refused, of_controller, refused},
-    room::Room,
+    limits::ResponseBudget,
     topics::alter_topic,
 };
 use crate::{
@@ -116,7 +116,7 @@ pub(super) fn type_of(spec: &Spec) -> Type {
     }
 }
 
-fn known<R: Rt>(front: &Front<R>, topic: &str) -> Result<TopicSettings, Refused> {
+fn topic_settings<R: Rt>(front: &Frontend<R>, topic: &str) -> Result<TopicSettings, Refused> {
     crate::catalog::names::check(topic).map_err(|error| of_controller(&error.failure()))?;
     let catalog = front.core.catalog.borrow();
     let found = catalog.topic(topic).map(|topic| topic.settings.clone());
@@ -127,50 +127,50 @@ fn known<R: Rt>(front: &Front<R>, topic: &str) -> Result<TopicSettings, Refused>
 pub(super) const SETTING_BYTES: usize = 640;
 
 /// Estimates the memory of a response, in bytes. Nodes have about as many settings as topics.
-pub(super) fn weigh(request: &Request) -> usize {
-    let resources = decoded::<DescribeConfigsRequest>(request).map_or(0, |asked| asked.resources.len());
+pub(super) fn estimate_memory(request: &Request) -> usize {
+    let resources = decoded::<DescribeConfigsRequest>(request).map_or(0, |req| req.resources.len());
     resources * SPECS.len() * SETTING_BYTES
 }
 
 /// Handles DescribeConfigs for topics and this node.
-pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DescribeConfigsRequest = decoded(request)?;
-    look_elsewhere(front).await;
-    let mut results = Vec::with_capacity(asked.resources.len());
-    let mut room = Room::of(front);
-    for resource in asked.resources {
+pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DescribeConfigsRequest = decoded(request)?;
+    refresh_catalog(front).await;
+    let mut results = Vec::with_capacity(req.resources.len());
+    let mut budget = ResponseBudget::of(front);
+    for resource in req.resources {
         front.core.rt.yield_if_needed().await;
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let all = match may_not(front, conn, Operation::DescribeConfigs, kind, name) {
+        let all = match authorization_error(front, conn, Operation::DescribeConfigs, kind, name) {
             Some(code) => Err(refused(code, "this client is not authorized to describe the settings of this resource")),
             None => settings_of(front, conn, kind, name),
         };
         let keys = resource.configuration_keys;
         let is_wanted =
             |setting: &Described| keys.as_ref().is_none_or(|keys| keys.is_empty() || keys.iter().any(|key| **key == *setting.name));
-        let told = all.and_then(|all| {
-            let told: Vec<Described> = all.into_iter().filter(is_wanted).collect();
-            if room.take(told.len() * SETTING_BYTES) {
-                return Ok(told);
+        let described = all.and_then(|all| {
+            let described: Vec<Described> = all.into_iter().filter(is_wanted).collect();
+            if budget.take(described.len() * SETTING_BYTES) {
+                return Ok(described);
             }
             let why = "the response would be too large: describe fewer resources per request";
             Err(refused(codes::INVALID_REQUEST, why))
         });
         let result = DescribeConfigsResult::default().with_resource_type(kind).with_resource_name(name.clone());
-        results.push(match told {
+        results.push(match described {
             Err(refused) => result.with_outcome(Err(refused)),
-            Ok(told) => {
-                let tell = |setting| tell(request.header.version, kind, asked.include_synonyms, asked.include_documentation, setting);
-                result.succeeded().with_configs(told.iter().map(tell).collect())
+            Ok(described) => {
+                let encode = |setting| config_entry(request.header.version, kind, req.include_synonyms, req.include_documentation, setting);
+                result.succeeded().with_configs(described.iter().map(encode).collect())
             }
         });
     }
-    answered(request, &DescribeConfigsResponse::default().with_results(results))
+    respond(request, &DescribeConfigsResponse::default().with_results(results))
 }
 
-fn settings_of<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: i8, name: &str) -> Result<Vec<Described>, Refused> {
+fn settings_of<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, kind: i8, name: &str) -> Result<Vec<Described>, Refused> {
     match kind {
-        TOPIC => Ok(known(front, name)?.to_wire().iter().filter_map(Described::of_topic).collect()),
+        TOPIC => Ok(topic_settings(front, name)?.to_wire().iter().filter_map(Described::of_topic).collect()),
         // There are no cluster-wide broker defaults.
         BROKER if name.is_empty() => Ok(Vec::new()),
         BROKER => {
@@ -182,7 +182,7 @@ fn settings_of<R: Rt>(front: &Front<R>, conn: &Conn<R>, kind: i8, name: &str) ->
 }
 
 /// Checks that a broker is this node.
-fn check_node<R: Rt>(front: &Front<R>, name: &str) -> Result<(), Refused> {
+fn check_node<R: Rt>(front: &Frontend<R>, name: &str) -> Result<(), Refused> {
     let me = front.core.identity.node_id;
     if name.parse() == Ok(me) {
         return Ok(());
@@ -197,7 +197,7 @@ pub(super) fn of_created(setting: &Setting) -> CreatableTopicConfigs {
 }
 
 /// Returns the error code if the client is not authorized for an operation on a resource's settings.
-fn may_not<R: Rt>(front: &Front<R>, conn: &Conn<R>, operation: Operation, kind: i8, name: &str) -> Option<i16> {
+fn authorization_error<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, operation: Operation, kind: i8, name: &str) -> Option<i16> {
     if kind == TOPIC {
         (!front.may(conn, operation, ResourceType::Topic, name)).then_some(codes::TOPIC_AUTHORIZATION_FAILED)
     } else {
@@ -205,9 +205,9 @@ fn may_not<R: Rt>(front: &Front<R>, conn: &Conn<R>, operation: Operation, kind: 
     }
 }
 
-fn tell(version: i16, kind: i8, synonyms: bool, documented: bool, setting: &Described) -> DescribeConfigsResourceResult {
+fn config_entry(version: i16, kind: i8, synonyms: bool, documented: bool, setting: &Described) -> DescribeConfigsResourceResult {
     let value = |value: &String| text(value);
-    let told = DescribeConfigsResourceResult::default()
+    let described = DescribeConfigsResourceResult::default()
         .with_name(text(setting.name))
         .with_value(setting.value.as_ref().map(value))
         .with_config_source(setting.source)
@@ -217,37 +217,37 @@ fn tell(version: i16, kind: i8, synonyms: bool, documented: bool, setting: &Desc
     };
     let own = setting.value.as_ref().filter(|_| setting.source != DEFAULT).map(|value| synonym(setting.name, value, setting.source));
     let default = setting.default.as_ref().map(|(name, value)| synonym(name, value, DEFAULT));
-    let told = if synonyms { told.with_synonyms(own.into_iter().chain(default).collect()) } else { told };
+    let described = if synonyms { described.with_synonyms(own.into_iter().chain(default).collect()) } else { described };
     if version < 3 {
-        return told;
+        return described;
     }
-    told.with_config_type(setting.kind as i8).with_documentation(documented.then(|| text(setting.help)))
+    described.with_config_type(setting.kind as i8).with_documentation(documented.then(|| text(setting.help)))
 }
 
 /// Handles ListConfigResources: topics and brokers.
-pub(super) async fn list<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) async fn list<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     /// Kinds of resource that Kafka knows: topics, brokers, their loggers, metrics of clients, groups.
     const KINDS: [i8; 5] = [TOPIC, BROKER, 8, 16, 32];
-    let asked: ListConfigResourcesRequest = decoded(request)?;
+    let req: ListConfigResourcesRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::DescribeConfigs) {
         let refused = ListConfigResourcesResponse::default().with_error_code(codes::CLUSTER_AUTHORIZATION_FAILED);
-        return answered(request, &refused);
+        return respond(request, &refused);
     }
-    if asked.resource_types.iter().any(|kind| !KINDS.contains(kind)) {
-        return answered(request, &ListConfigResourcesResponse::default().with_error_code(codes::UNSUPPORTED_VERSION));
+    if req.resource_types.iter().any(|kind| !KINDS.contains(kind)) {
+        return respond(request, &ListConfigResourcesResponse::default().with_error_code(codes::UNSUPPORTED_VERSION));
     }
-    look_elsewhere(front).await;
+    refresh_catalog(front).await;
     // Version 0 lists only client metrics resources, of which there are none.
-    let is_asked = |kind: i8| request.header.version > 0 && (asked.resource_types.is_empty() || asked.resource_types.contains(&kind));
+    let is_requested = |kind: i8| request.header.version > 0 && (req.resource_types.is_empty() || req.resource_types.contains(&kind));
     let resource = |kind: i8, name: &str| ConfigResource::default().with_resource_type(kind).with_resource_name(text(name));
     let mut all = Vec::new();
-    if is_asked(TOPIC) {
+    if is_requested(TOPIC) {
         all.extend(front.core.catalog.borrow().topics().map(|topic| resource(TOPIC, &topic.name)));
     }
-    if is_asked(BROKER) {
+    if is_requested(BROKER) {
         all.extend(brokers(front).iter().map(|broker| resource(BROKER, &broker.node_id.to_string())));
     }
-    answered(request, &ListConfigResourcesResponse::default().with_config_resources(all))
+    respond(request, &ListConfigResourcesResponse::default().with_config_resources(all))
 }
 
 /// One operation on a setting.
@@ -270,41 +270,41 @@ fn repeated<'a>(resources: impl Iterator<Item = (i8, &'a StrBytes)>) -> BTreeSet
 }
 
 /// Handles IncrementalAlterConfigs.
-pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: IncrementalAlterConfigsRequest = decoded(request)?;
-    look_elsewhere(front).await;
-    let repeated = repeated(asked.resources.iter().map(|r| (r.resource_type, &r.resource_name)));
-    let mut responses = Vec::with_capacity(asked.resources.len());
-    for resource in asked.resources {
+pub(super) async fn alter<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: IncrementalAlterConfigsRequest = decoded(request)?;
+    refresh_catalog(front).await;
+    let repeated = repeated(req.resources.iter().map(|r| (r.resource_type, &r.resource_name)));
+    let mut responses = Vec::with_capacity(req.resources.len());
+    for resource in req.resources {
         let id = (resource.resource_type, resource.resource_name);
         let changes = resource.configs.iter().map(|c| Change::new(&c.name, c.config_operation, c.value.as_ref())).collect();
         let done =
-            if repeated.contains(&id) { Err(named_twice()) } else { alter_one(front, conn, &id, changes, asked.validate_only).await };
+            if repeated.contains(&id) { Err(named_twice()) } else { alter_one(front, conn, &id, changes, req.validate_only).await };
         let response = AlterConfigsResourceResponse::default().with_resource_type(id.0).with_resource_name(id.1);
         responses.push(response.with_outcome(done));
     }
-    answered(request, &IncrementalAlterConfigsResponse::default().with_responses(responses))
+    respond(request, &IncrementalAlterConfigsResponse::default().with_responses(responses))
 }
 
 /// Handles AlterConfigs: omitted settings revert to their defaults.
-pub(super) async fn alter_all<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: AlterConfigsRequest = decoded(request)?;
-    look_elsewhere(front).await;
-    let repeated = repeated(asked.resources.iter().map(|r| (r.resource_type, &r.resource_name)));
-    let mut responses = Vec::with_capacity(asked.resources.len());
-    for resource in asked.resources {
+pub(super) async fn alter_all<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: AlterConfigsRequest = decoded(request)?;
+    refresh_catalog(front).await;
+    let repeated = repeated(req.resources.iter().map(|r| (r.resource_type, &r.resource_name)));
+    let mut responses = Vec::with_capacity(req.resources.len());
+    for resource in req.resources {
         let id = (resource.resource_type, resource.resource_name);
         let mut changes: Vec<_> = resource.configs.iter().map(|c| Change::new(&c.name, SET, c.value.as_ref())).collect();
-        if let (TOPIC, Ok(settings)) = (id.0, known(front, &id.1)) {
+        if let (TOPIC, Ok(settings)) = (id.0, topic_settings(front, &id.1)) {
             let others = settings.overrides().map(|(name, _)| name).filter(|name| changes.iter().all(|given| given.name != *name));
             let others: Vec<_> = others.map(|name| Change { name: name.to_owned(), operation: RESET, value: None }).collect();
             changes.extend(others);
         }
         let done =
-            if repeated.contains(&id) { Err(named_twice()) } else { alter_one(front, conn, &id, changes, asked.validate_only).await };
+            if repeated.contains(&id) { Err(named_twice()) } else { alter_one(front, conn, &id, changes, req.validate_only).await };
         responses.push(Altered::default().with_resource_type(id.0).with_resource_name(id.1).with_outcome(done));
     }
-    answered(request, &AlterConfigsResponse::default().with_responses(responses))
+    respond(request, &AlterConfigsResponse::default().with_responses(responses))
 }
 
 fn named_twice() -> Refused {
@@ -312,13 +312,13 @@ fn named_twice() -> Refused {
 }
 
 async fn alter_one<R: Rt>(
-    front: &Rc<Front<R>>,
+    front: &Rc<Frontend<R>>,
     conn: &Conn<R>,
     (kind, name): &(i8, StrBytes),
     changes: Vec<Change>,
     dry_run: bool,
 ) -> Result<(), Refused> {
-    if let Some(code) = may_not(front, conn, Operation::AlterConfigs, *kind, name) {
+    if let Some(code) = authorization_error(front, conn, Operation::AlterConfigs, *kind, name) {
         return Err(refused(code, "this client is not authorized to alter the settings of this resource"));
     }
     if changes.iter().map(|change| &change.name).collect::<BTreeSet<_>>().len() < changes.len() {
@@ -328,14 +328,14 @@ async fn alter_one<R: Rt>(
         return Err(refused(codes::INVALID_REQUEST, &format!("{} has no value: delete it to have its default", change.name)));
     }
     // Deleting an unknown setting is a no-op: Kafka's tools delete reassignment throttles that were never set.
-    let is_nothing = |change: &Change| change.operation == RESET && (*kind != TOPIC || find(&change.name).is_none());
-    let changes: Vec<_> = changes.into_iter().filter(|change| !is_nothing(change)).collect();
+    let is_noop = |change: &Change| change.operation == RESET && (*kind != TOPIC || find(&change.name).is_none());
+    let changes: Vec<_> = changes.into_iter().filter(|change| !is_noop(change)).collect();
     match *kind {
         TOPIC => {}
         BROKER => return alter_node(front, name, &changes),
         _ => return Err(refused(codes::INVALID_REQUEST, "only topics have settings that can be changed")),
     }
-    let now = known(front, name)?;
+    let now = topic_settings(front, name)?;
     let settings = changes.into_iter().map(|change| changed(&now, change)).collect::<Result<_, _>>()?;
     let request = AlterTopic { name: name.to_string(), settings, ..AlterTopic::default() };
     if dry_run {
@@ -345,9 +345,9 @@ async fn alter_one<R: Rt>(
 }
 
 /// Validates a topic change against the local catalog.
-pub(super) fn check<R: Rt>(front: &Front<R>, request: &AlterTopic) -> Result<(), Refused> {
+pub(super) fn check<R: Rt>(front: &Frontend<R>, request: &AlterTopic) -> Result<(), Refused> {
     let catalog = front.core.catalog.borrow();
-    catalog.plan_alter(request, catalog.homes(front.core.homes())).map(drop).map_err(|error| of_controller(&error.failure()))
+    catalog.plan_alter(request, catalog.log_dirs(front.core.log_dirs())).map(drop).map_err(|error| of_controller(&error.failure()))
 }
 
 fn find(name: &str) -> Option<&'static Spec> {
@@ -355,7 +355,7 @@ fn find(name: &str) -> Option<&'static Spec> {
 }
 
 /// Rejects any change, because node settings are read-only at runtime.
-fn alter_node<R: Rt>(front: &Front<R>, name: &str, changes: &[Change]) -> Result<(), Refused> {
+fn alter_node<R: Rt>(front: &Frontend<R>, name: &str, changes: &[Change]) -> Result<(), Refused> {
     if !name.is_empty() {
         check_node(front, name)?;
     }
@@ -392,10 +392,10 @@ pub(super) fn setting(name: &str, value: String) -> Result<Setting, Refused> {
     Ok(Setting { name: name.to_owned(), value, ..Setting::default() })
 }
 /// Deletes the oldest records of partitions.
-pub(super) async fn delete_records<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DeleteRecordsRequest = decoded(request)?;
-    let mut topics = Vec::with_capacity(asked.topics.len());
-    for topic in asked.topics {
+pub(super) async fn delete_records<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DeleteRecordsRequest = decoded(request)?;
+    let mut topics = Vec::with_capacity(req.topics.len());
+    for topic in req.topics {
         let may = front.may(conn, Operation::Delete, ResourceType::Topic, &topic.name);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for p in topic.partitions {
@@ -411,11 +411,11 @@ pub(super) async fn delete_records<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, 
         }
         topics.push(DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions));
     }
-    answered(request, &DeleteRecordsResponse::default().with_topics(topics))
+    respond(request, &DeleteRecordsResponse::default().with_topics(topics))
 }
 
 /// Deletes a partition's records before `offset`, or all of them for -1. Returns the new log start offset.
-async fn delete_before<R: Rt>(front: &Rc<Front<R>>, topic: &str, partition: i32, offset: i64) -> Result<u64, i16> {
+async fn delete_before<R: Rt>(front: &Rc<Frontend<R>>, topic: &str, partition: i32, offset: i64) -> Result<u64, i16> {
     let partition = u32::try_from(partition).map_err(|_| codes::UNKNOWN_TOPIC_OR_PARTITION)?;
     if front.core.catalog.borrow().topic(topic).is_some_and(|topic| !topic.settings.delete) {
         // A compact-only topic must keep the last value of each key.
@@ -431,24 +431,24 @@ async fn delete_before<R: Rt>(front: &Rc<Front<R>>, topic: &str, partition: i32,
     };
     let request = DeleteRecords { topic: topic.to_owned(), partition, before };
     let here = front.core.delete_records(request.clone()).await;
-    front.core.or_there(Kind::DeleteRecords, &request, here).await.map(|reply| reply.start_offset).map_err(|failure| codes::of(&failure))
+    front.core.or_forward(Kind::DeleteRecords, &request, here).await.map(|reply| reply.start_offset).map_err(|failure| codes::of(&failure))
 }
 
 /// Handles DescribeCluster, listing nodes as brokers.
-pub(super) fn cluster<R: Rt>(front: &Front<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) fn cluster<R: Rt>(front: &Frontend<R>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
     const BROKERS: i8 = 1;
-    let asked: kafka_protocol::messages::DescribeClusterRequest = decoded(request)?;
+    let req: kafka_protocol::messages::DescribeClusterRequest = decoded(request)?;
     let response = DescribeClusterResponse::default()
         .with_cluster_id(StrBytes::from_string(front.core.identity.cluster()))
-        .with_cluster_authorized_operations(cluster_operations(front, conn, asked.include_cluster_authorized_operations));
-    if asked.endpoint_type != BROKERS {
+        .with_cluster_authorized_operations(cluster_operations(front, conn, req.include_cluster_authorized_operations));
+    if req.endpoint_type != BROKERS {
         const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
         let why = refused(UNSUPPORTED_ENDPOINT_TYPE, "every node is a broker");
-        return answered(request, &response.with_outcome(Err(why)));
+        return respond(request, &response.with_outcome(Err(why)));
     }
     let broker = |b: crate::kafka::wire::metadata::Broker| {
         DescribeClusterBroker::default().with_broker_id(BrokerId(b.node_id)).with_host(b.host).with_port(b.port).with_rack(b.rack)
     };
     let all = brokers(front).into_iter().map(broker).collect();
-    answered(request, &response.succeeded().with_controller_id(BrokerId(controller(front))).with_brokers(all))
+    respond(request, &response.succeeded().with_controller_id(BrokerId(controller(front))).with_brokers(all))
 }

@@ -1,6 +1,6 @@
 //! GetTelemetrySubscriptions (KIP-714): assigns the client instance id (`clientInstanceId()`) and subscribes to no metrics, so clients never push any.
 
-use super::{super::Front, answered, decoded};
+use super::{super::Frontend, respond, decoded};
 use crate::kafka::wire::{Request, WireError};
 use bytes::Bytes;
 use kafka_protocol::messages::{GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse};
@@ -8,17 +8,17 @@ use millpond_runtime::Rt;
 use uuid::{Builder, Uuid};
 
 /// Interval at which clients refresh their subscription, in ms; Kafka's default.
-const ASK_AGAIN_MS: i32 = 5 * 60 * 1000;
+const PUSH_INTERVAL_MS: i32 = 5 * 60 * 1000;
 /// Maximum size of a metrics push, in bytes. Clients require it even without a subscription.
 const BYTES_MAX: i32 = 1024 * 1024;
 
 /// Handles GetTelemetrySubscriptions with an empty subscription.
-pub(super) fn subscriptions<R: Rt>(front: &Front<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: GetTelemetrySubscriptionsRequest = decoded(request)?;
+pub(super) fn subscriptions<R: Rt>(front: &Frontend<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: GetTelemetrySubscriptionsRequest = decoded(request)?;
     // A nil id requests a new one.
-    let id = if asked.client_instance_id == Uuid::nil() { new_id(&front.core.rt) } else { asked.client_instance_id };
-    let response = GetTelemetrySubscriptionsResponse::default().with_client_instance_id(id).with_push_interval_ms(ASK_AGAIN_MS);
-    answered(request, &response.with_telemetry_max_bytes(BYTES_MAX).with_delta_temporality(true))
+    let id = if req.client_instance_id == Uuid::nil() { new_id(&front.core.rt) } else { req.client_instance_id };
+    let response = GetTelemetrySubscriptionsResponse::default().with_client_instance_id(id).with_push_interval_ms(PUSH_INTERVAL_MS);
+    respond(request, &response.with_telemetry_max_bytes(BYTES_MAX).with_delta_temporality(true))
 }
 
 fn new_id<R: Rt>(rt: &R) -> Uuid {

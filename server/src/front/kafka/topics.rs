@@ -1,10 +1,10 @@
 //! CreateTopics and DeleteTopics, with one result per topic.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded, metadata,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded, metadata,
     outcome::{Outcome as _, Refused, of_controller, refused},
-    room::Room,
+    limits::ResponseBudget,
     settings,
 };
 use crate::{
@@ -31,44 +31,44 @@ use uuid::Uuid;
 /// Maximum time to retry a catalog change, regardless of the client's timeout.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(5);
 /// Delay between attempts.
-const TRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Estimates the memory of a response that includes each topic's settings, in bytes.
-pub(super) fn weigh(request: &Request) -> usize {
-    let topics = decoded::<CreateTopicsRequest>(request).map_or(0, |asked| asked.topics.len());
+pub(super) fn estimate_memory(request: &Request) -> usize {
+    let topics = decoded::<CreateTopicsRequest>(request).map_or(0, |req| req.topics.len());
     topics * SPECS.len() * settings::SETTING_BYTES
 }
 
 /// Returns the client's timeout, capped at the server's maximum.
-pub(super) fn allowed(timeout_ms: i32) -> Duration {
+pub(super) fn change_timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(CHANGE_MAX)
 }
 
 /// Retry state of a catalog change.
-struct Tries {
+struct Retry {
     until: Nanos,
     /// Whether the outcome of an earlier attempt is unknown.
     in_doubt: bool,
 }
 
-impl Tries {
-    fn within<R: Rt>(front: &Front<R>, allowed: Duration) -> Self {
-        Self { until: front.core.rt.mono().saturating_add(allowed.as_nanos() as u64), in_doubt: false }
+impl Retry {
+    fn within<R: Rt>(front: &Frontend<R>, timeout: Duration) -> Self {
+        Self { until: front.core.rt.mono().saturating_add(timeout.as_nanos() as u64), in_doubt: false }
     }
 
     /// Decides whether to retry after a failure, and backs off if so.
     ///
     /// Retriable failures are a missing leader, an unknown outcome and a stale local catalog, which is refreshed first.
-    async fn again<R: Rt>(&mut self, front: &Rc<Front<R>>, failure: &Failure) -> bool {
+    async fn should_retry<R: Rt>(&mut self, front: &Rc<Frontend<R>>, failure: &Failure) -> bool {
         let core = &front.core;
         self.in_doubt |= failure.code() == Code::MaybeDone;
-        let passes = matches!(failure.code(), Code::NotOwner | Code::Unavailable | Code::MaybeDone | Code::Outdated);
-        if !passes || core.rt.mono() >= self.until || core.stopping.get() {
+        let is_retriable = matches!(failure.code(), Code::NotOwner | Code::Unavailable | Code::MaybeDone | Code::Outdated);
+        if !is_retriable || core.rt.mono() >= self.until || core.stopping.get() {
             return false;
         }
-        core.rt.sleep(TRY_EVERY).await;
+        core.rt.sleep(RETRY_DELAY).await;
         if failure.code() == Code::Outdated {
-            look_elsewhere(front).await;
+            refresh_catalog(front).await;
         }
         true
     }
@@ -78,24 +78,24 @@ impl Tries {
 ///
 /// Retries within `timeout` while there is no leader or no response, so the change must be idempotent. The argument of `request` is true if an earlier attempt may have succeeded. Returns the native response.
 pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
-    front: &Rc<Front<R>>,
+    front: &Rc<Frontend<R>>,
     (kind, request): (Kind, impl Fn(bool) -> Q),
-    (change, told): (impl Fn(Q) -> Change, impl Fn(Changed) -> M),
-    allowed: Duration,
+    (change, to_reply): (impl Fn(Q) -> Change, impl Fn(Changed) -> M),
+    timeout: Duration,
 ) -> Result<M, Failure> {
-    let mut tries = Tries::within(front, allowed);
+    let mut tries = Retry::within(front, timeout);
     loop {
-        let asked = request(tries.in_doubt);
-        let here = front.core.change(change(asked.clone())).await.map(&told);
-        match front.core.or_there(kind, &asked, here).await {
-            Err(failure) if tries.again(front, &failure).await => {}
+        let req = request(tries.in_doubt);
+        let here = front.core.change(change(req.clone())).await.map(&to_reply);
+        match front.core.or_forward(kind, &req, here).await {
+            Err(failure) if tries.should_retry(front, &failure).await => {}
             done => return done,
         }
     }
 }
 
 /// Creates a topic through the catalog's leader. Returns its id, settings, partitions and replicas.
-pub(super) async fn create_topic<R: Rt>(front: &Rc<Front<R>>, request: CreateTopic, allowed: Duration) -> Result<TopicInfo, Failure> {
+pub(super) async fn create_topic<R: Rt>(front: &Rc<Frontend<R>>, request: CreateTopic, timeout: Duration) -> Result<TopicInfo, Failure> {
     let partition = |p: &crate::catalog::Partition| PartitionInfo {
         replicas: p.nodes().into_iter().map(|node_id| ReplicaInfo { id: 0, node_id }).collect(),
         ..PartitionInfo::default()
@@ -106,33 +106,33 @@ pub(super) async fn create_topic<R: Rt>(front: &Rc<Front<R>>, request: CreateTop
         settings: topic.settings.to_wire(),
         ..TopicInfo::default()
     };
-    let told = |changed: Changed| TopicReply { topic: changed.topic.map(info), changed: changed.changed };
+    let to_reply = |changed: Changed| TopicReply { topic: changed.topic.map(info), changed: changed.changed };
     // `attempt` distinguishes a topic created by an earlier attempt from an existing one. `as_of` keeps a delayed request from recreating a deleted topic.
     let attempt = front.core.rt.rand().max(1);
-    let asked = |_| CreateTopic { attempt, as_of: front.core.catalog.borrow().epoch(), ..request.clone() };
-    let made = change(front, (Kind::CreateTopic, asked), (Change::Create, told), allowed).await?;
+    let req = |_| CreateTopic { attempt, as_of: front.core.catalog.borrow().epoch(), ..request.clone() };
+    let made = change(front, (Kind::CreateTopic, req), (Change::Create, to_reply), timeout).await?;
     Ok(made.topic.unwrap_or_default())
 }
 
 /// Alters a topic through the catalog's leader.
-pub(super) async fn alter_topic<R: Rt>(front: &Rc<Front<R>>, request: AlterTopic, allowed: Duration) -> Result<(), Failure> {
+pub(super) async fn alter_topic<R: Rt>(front: &Rc<Frontend<R>>, request: AlterTopic, timeout: Duration) -> Result<(), Failure> {
     let alter = (Change::Alter, |changed: Changed| TopicReply { topic: None, changed: changed.changed });
-    change(front, (Kind::AlterTopic, |_| request.clone()), alter, allowed).await.map(drop)
+    change(front, (Kind::AlterTopic, |_| request.clone()), alter, timeout).await.map(drop)
 }
 
 /// Deletes a topic through the catalog's leader. If `number` is given, the topic's id must match.
-async fn delete_topic<R: Rt>(front: &Rc<Front<R>>, name: &str, number: Option<u64>, allowed: Duration) -> Result<(), Failure> {
+async fn delete_topic<R: Rt>(front: &Rc<Frontend<R>>, name: &str, number: Option<u64>, timeout: Duration) -> Result<(), Failure> {
     let known = || number.unwrap_or_else(|| front.core.catalog.borrow().topic(name).map_or(0, |topic| topic.topic_id));
-    let (mut tries, mut id) = (Tries::within(front, allowed), known());
+    let (mut tries, mut id) = (Retry::within(front, timeout), known());
     loop {
         let request = DeleteTopic { name: name.to_owned(), topic_id: Some(id), ..DeleteTopic::default() };
         let here = front.core.change(Change::Delete(request.clone())).await.map(|_| Done {});
-        let Err(failure) = front.core.or_there(Kind::DeleteTopic, &request, here).await else { return Ok(()) };
+        let Err(failure) = front.core.or_forward(Kind::DeleteTopic, &request, here).await else { return Ok(()) };
         if tries.in_doubt && id != 0 && matches!(failure.code(), Code::UnknownTopic | Code::Outdated) {
             // The topic was deleted by an earlier attempt or by another client.
             return Ok(());
         }
-        if !tries.again(front, &failure).await {
+        if !tries.should_retry(front, &failure).await {
             return Err(failure);
         }
         // An attempt without a known topic id cannot have deleted anything.
@@ -144,14 +144,14 @@ async fn delete_topic<R: Rt>(front: &Rc<Front<R>>, name: &str, number: Option<u6
 }
 
 /// Creates topics.
-pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: CreateTopicsRequest = decoded(request)?;
-    let mut room = Room::of(front);
+pub(super) async fn create<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: CreateTopicsRequest = decoded(request)?;
+    let mut budget = ResponseBudget::of(front);
     let result =
         |name: &TopicName| CreatableTopicResult::default().with_name(name.clone()).with_num_partitions(-1).with_replication_factor(-1);
-    let repeated = repeated(asked.topics.iter().map(|topic| &topic.name));
+    let repeated = repeated(req.topics.iter().map(|topic| &topic.name));
     let mut topics: Vec<_> = repeated.iter().map(|name| result(name).with_outcome(Err(named_twice()))).collect();
-    for topic in asked.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
+    for topic in req.topics.iter().filter(|topic| !repeated.contains(&topic.name)) {
         let result = result(&topic.name);
         if !front.may_create(conn, &topic.name) {
             let why = refused(codes::TOPIC_AUTHORIZATION_FAILED, "this client is not authorized to create the topic");
@@ -159,12 +159,12 @@ pub(super) async fn create<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
             continue;
         }
         let may_see = front.may(conn, Operation::DescribeConfigs, ResourceType::Topic, &topic.name);
-        topics.push(match create_one(front, topic, asked.validate_only, allowed(asked.timeout_ms)).await {
+        topics.push(match create_one(front, topic, req.validate_only, change_timeout(req.timeout_ms)).await {
             Err(refused) => result.with_outcome(Err(refused)),
-            Ok(made) => describe_created(front, result.succeeded(), &made, may_see, &mut room),
+            Ok(made) => describe_created(front, result.succeeded(), &made, may_see, &mut budget),
         });
     }
-    answered(request, &CreateTopicsResponse::default().with_topics(topics))
+    respond(request, &CreateTopicsResponse::default().with_topics(topics))
 }
 
 /// Names that a request has more than once: each is refused, in one result, as in Kafka.
@@ -177,7 +177,7 @@ pub(super) fn named_twice() -> Refused {
     refused(codes::INVALID_REQUEST, "the request names this topic more than once")
 }
 
-async fn create_one<R: Rt>(front: &Rc<Front<R>>, topic: &CreatableTopic, dry_run: bool, allowed: Duration) -> Result<TopicInfo, Refused> {
+async fn create_one<R: Rt>(front: &Rc<Frontend<R>>, topic: &CreatableTopic, dry_run: bool, timeout: Duration) -> Result<TopicInfo, Refused> {
     // Kafka reports invalid names, existing topics and invalid settings before invalid counts, so find those with a dry run.
     let numbers = numbers(topic);
     let (partitions, replication) = numbers.as_ref().map_or((0, 0), |numbers| *numbers);
@@ -190,7 +190,7 @@ async fn create_one<R: Rt>(front: &Rc<Front<R>>, topic: &CreatableTopic, dry_run
         placements: if numbers.is_ok() { topic.assignments.iter().map(placement).collect() } else { Vec::new() },
         ..CreateTopic::default()
     };
-    let made = create_topic(front, request, allowed).await.map_err(|failure| of_controller(&failure))?;
+    let made = create_topic(front, request, timeout).await.map_err(|failure| of_controller(&failure))?;
     numbers?;
     // As in Kafka, a dry run returns no topic id.
     Ok(if dry_run { TopicInfo { topic_id: 0, ..made } } else { made })
@@ -224,11 +224,11 @@ fn placement(assigned: &CreatableReplicaAssignment) -> Placement {
 
 /// The result for a topic that was created: its numbers and settings, if the client may see them.
 fn describe_created<R: Rt>(
-    front: &Front<R>,
+    front: &Frontend<R>,
     result: CreatableTopicResult,
     made: &TopicInfo,
     may_see: bool,
-    room: &mut Room,
+    budget: &mut ResponseBudget,
 ) -> CreatableTopicResult {
     let id = if made.topic_id == 0 { Uuid::nil() } else { metadata::uuid(metadata::topic_id(front, made.topic_id)) };
     let result = result.with_topic_id(id);
@@ -238,24 +238,24 @@ fn describe_created<R: Rt>(
     // An unreplicated partition lists no replicas and counts as one.
     let replicas = made.partitions.first().map_or(-1, |p| p.replicas.len().max(1) as i16);
     // Settings that exceed the response budget are omitted; the client can describe them separately.
-    let configs = room.take(made.settings.len() * settings::SETTING_BYTES).then(|| made.settings.iter().map(settings::of_created));
+    let configs = budget.take(made.settings.len() * settings::SETTING_BYTES).then(|| made.settings.iter().map(settings::of_created));
     result.with_num_partitions(made.partitions.len() as i32).with_replication_factor(replicas).with_configs(configs.map(Iterator::collect))
 }
 
 /// A topic that a client wants deleted.
-struct Doomed {
+struct DeleteTarget {
     /// `None` if there is no topic with the id.
     name: Option<TopicName>,
     /// The id by which the client named it; nil if it gave the name.
     id: Uuid,
 }
 
-impl Doomed {
+impl DeleteTarget {
     fn by_name(name: TopicName) -> Self {
         Self { name: Some(name), id: Uuid::nil() }
     }
 
-    fn by_id<R: Rt>(front: &Front<R>, id: Uuid) -> Self {
+    fn by_id<R: Rt>(front: &Frontend<R>, id: Uuid) -> Self {
         let catalog = front.core.catalog.borrow();
         let topic = metadata::topic_number(front, TopicId(id.into_bytes())).and_then(|number| catalog.topic_by_id(number));
         Self { name: topic.map(|topic| TopicName(StrBytes::from_string(topic.name.clone()))), id }
@@ -263,23 +263,23 @@ impl Doomed {
 }
 
 /// Deletes topics, by their names or ids.
-pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DeleteTopicsRequest = decoded(request)?;
+pub(super) async fn delete<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DeleteTopicsRequest = decoded(request)?;
     let result = |name: Option<TopicName>| DeletableTopicResult::default().with_name(name);
-    let (mut doomed, mut responses): (Vec<_>, Vec<_>) = (asked.topic_names.into_iter().map(Doomed::by_name).collect(), Vec::new());
-    for topic in asked.topics {
+    let (mut targets, mut responses): (Vec<_>, Vec<_>) = (req.topic_names.into_iter().map(DeleteTarget::by_name).collect(), Vec::new());
+    for topic in req.topics {
         match (topic.name, topic.topic_id) {
-            (Some(name), id) if id.is_nil() => doomed.push(Doomed::by_name(name)),
-            (None, id) if !id.is_nil() => doomed.push(Doomed::by_id(front, id)),
+            (Some(name), id) if id.is_nil() => targets.push(DeleteTarget::by_name(name)),
+            (None, id) if !id.is_nil() => targets.push(DeleteTarget::by_id(front, id)),
             (name, id) => {
                 let why = refused(codes::INVALID_REQUEST, "give the name or the id of a topic, not both");
                 responses.push(result(name).with_topic_id(id).with_outcome(Err(why)));
             }
         }
     }
-    let repeated = repeated(doomed.iter().filter_map(|topic| topic.name.as_ref()));
+    let repeated = repeated(targets.iter().filter_map(|topic| topic.name.as_ref()));
     responses.extend(repeated.iter().map(|name| result(Some(name.clone())).with_outcome(Err(named_twice()))));
-    for Doomed { name, id } in doomed {
+    for DeleteTarget { name, id } in targets {
         let Some(name) = name else {
             let why = refused(codes::UNKNOWN_TOPIC_ID, "there is no topic with this id");
             responses.push(result(None).with_topic_id(id).with_outcome(Err(why)));
@@ -290,7 +290,7 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
         }
         let done = if front.may(conn, Operation::Delete, ResourceType::Topic, &name) {
             let number = metadata::topic_number(front, TopicId(id.into_bytes()));
-            delete_topic(front, &name, number, allowed(asked.timeout_ms)).await.map_err(|failure| of_controller(&failure))
+            delete_topic(front, &name, number, change_timeout(req.timeout_ms)).await.map_err(|failure| of_controller(&failure))
         } else {
             Err(refused(codes::TOPIC_AUTHORIZATION_FAILED, "this client is not authorized to delete the topic"))
         };
@@ -299,5 +299,5 @@ pub(super) async fn delete<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request:
         responses.push(result(may_see.then_some(name)).with_topic_id(id).with_outcome(done));
     }
     let response = DeleteTopicsResponse::default().with_responses(responses);
-    answered(request, &response)
+    respond(request, &response)
 }

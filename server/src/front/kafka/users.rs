@@ -3,8 +3,8 @@
 //! As in Kafka, the changes to one user are atomic and get one result. Clients send only the salted password, and only the keys derived from it are stored.
 
 use super::{
-    super::{Front, conn::Conn, requests::look_elsewhere},
-    answered, codes, decoded,
+    super::{Frontend, conn::Conn, requests::refresh_catalog},
+    respond, codes, decoded,
     groups::text,
     outcome::{Outcome as _, of_controller, refused},
     topics::{CHANGE_MAX, change},
@@ -32,32 +32,32 @@ const USER_BYTES: usize = 1024;
 const SALTED_BYTES_MAX: usize = 128;
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn weigh<R: Rt>(front: &Front<R>) -> usize {
+pub(super) fn estimate_memory<R: Rt>(front: &Frontend<R>) -> usize {
     front.core.catalog.borrow().users().count() * USER_BYTES
 }
 
 /// Handles DescribeUserScramCredentials: users and their mechanisms.
-pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: DescribeUserScramCredentialsRequest = decoded(request)?;
+pub(super) async fn describe<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: DescribeUserScramCredentialsRequest = decoded(request)?;
     if !front.may_cluster(conn, Operation::Describe) {
         let why = refused(codes::CLUSTER_AUTHORIZATION_FAILED, "this client is not authorized to describe users");
-        return answered(request, &DescribeUserScramCredentialsResponse::default().with_outcome(Err(why)));
+        return respond(request, &DescribeUserScramCredentialsResponse::default().with_outcome(Err(why)));
     }
-    look_elsewhere(front).await;
+    refresh_catalog(front).await;
     let catalog = front.core.catalog.borrow();
     let mut times: BTreeMap<StrBytes, usize> = BTreeMap::new();
-    for user in asked.users.unwrap_or_default() {
+    for user in req.users.unwrap_or_default() {
         *times.entry(user.name).or_default() += 1;
     }
     let info = |(mechanism, kept): (&Mechanism, &Credential)| {
         CredentialInfo::default().with_mechanism(mechanism.number()).with_iterations(kept.iterations as i32)
     };
-    let told = |name: &str, kept: &BTreeMap<Mechanism, Credential>| {
+    let describe_user = |name: &str, kept: &BTreeMap<Mechanism, Credential>| {
         let result = DescribeUserScramCredentialsResult::default().with_user(text(name)).succeeded();
         result.with_credential_infos(kept.iter().map(info).collect())
     };
     let results = if times.is_empty() {
-        catalog.users().map(|(name, kept)| told(name, kept)).collect()
+        catalog.users().map(|(name, kept)| describe_user(name, kept)).collect()
     } else {
         let one = |(name, times): (StrBytes, usize)| {
             let failed = |code, why| {
@@ -66,35 +66,35 @@ pub(super) async fn describe<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, reques
             };
             match catalog.user(&name) {
                 _ if times > 1 => failed(codes::DUPLICATE_RESOURCE, "the request names this user more than once"),
-                Some(kept) => told(&name, kept),
+                Some(kept) => describe_user(&name, kept),
                 None => failed(codes::RESOURCE_NOT_FOUND, "there is no such user"),
             }
         };
         times.into_iter().map(one).collect()
     };
-    answered(request, &DescribeUserScramCredentialsResponse::default().succeeded().with_results(results))
+    respond(request, &DescribeUserScramCredentialsResponse::default().succeeded().with_results(results))
 }
 
 /// The credential changes for one user, or the first error.
-type Wanted = Result<AlterUser, (i16, &'static str)>;
+type UserChange = Result<AlterUser, (i16, &'static str)>;
 
 /// Handles AlterUserScramCredentials, one user at a time.
-pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
-    let asked: AlterUserScramCredentialsRequest = decoded(request)?;
+pub(super) async fn alter<R: Rt>(front: &Rc<Frontend<R>>, conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+    let req: AlterUserScramCredentialsRequest = decoded(request)?;
     let may = front.may_cluster(conn, Operation::Alter);
-    look_elsewhere(front).await;
-    let mut users: BTreeMap<StrBytes, Wanted> = BTreeMap::new();
-    for deletion in asked.deletions {
+    refresh_catalog(front).await;
+    let mut users: BTreeMap<StrBytes, UserChange> = BTreeMap::new();
+    for deletion in req.deletions {
         let (is_there, mechanism) = {
             let catalog = front.core.catalog.borrow();
             let mechanism = Mechanism::of_number(deletion.mechanism);
             (mechanism.is_some_and(|mechanism| catalog.credential(&deletion.name, mechanism).is_some()), mechanism)
         };
-        want(&mut users, &deletion.name, mechanism, |_| if is_there { Ok(None) } else { Err(NOT_THERE) });
+        add_change(&mut users, &deletion.name, mechanism, |_| if is_there { Ok(None) } else { Err(NOT_THERE) });
     }
-    for upsertion in asked.upsertions {
+    for upsertion in req.upsertions {
         let mechanism = Mechanism::of_number(upsertion.mechanism);
-        want(&mut users, &upsertion.name, mechanism, |mechanism| derived(mechanism, &upsertion).map(Some));
+        add_change(&mut users, &upsertion.name, mechanism, |mechanism| derived(mechanism, &upsertion).map(Some));
     }
     let mut results = Vec::with_capacity(users.len());
     for (name, wanted) in users {
@@ -109,14 +109,14 @@ pub(super) async fn alter<R: Rt>(front: &Rc<Front<R>>, conn: &Conn<R>, request: 
         };
         results.push(AlterUserScramCredentialsResult::default().with_user(name).with_outcome(done));
     }
-    answered(request, &AlterUserScramCredentialsResponse::default().with_results(results))
+    respond(request, &AlterUserScramCredentialsResponse::default().with_results(results))
 }
 
 const NOT_THERE: (i16, &str) = (codes::RESOURCE_NOT_FOUND, "there is no such user, or the user has no password for this mechanism");
 
 /// Adds an upsert or a deletion to a user's changes. The first error for a user is final.
-fn want(
-    users: &mut BTreeMap<StrBytes, Wanted>,
+fn add_change(
+    users: &mut BTreeMap<StrBytes, UserChange>,
     name: &StrBytes,
     mechanism: Option<Mechanism>,
     what: impl FnOnce(Mechanism) -> Result<Option<UserCredential>, (i16, &'static str)>,
@@ -144,19 +144,19 @@ fn want(
 }
 
 /// Derives the stored credential from a salted password.
-fn derived(mechanism: Mechanism, asked: &ScramCredentialUpsertion) -> Result<UserCredential, (i16, &'static str)> {
+fn derived(mechanism: Mechanism, req: &ScramCredentialUpsertion) -> Result<UserCredential, (i16, &'static str)> {
     let refuse = |why| Err((codes::UNACCEPTABLE_CREDENTIAL, why));
-    let Some(iterations) = u32::try_from(asked.iterations).ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)) else {
+    let Some(iterations) = u32::try_from(req.iterations).ok().filter(|n| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(n)) else {
         return refuse("iterations must be from 4096 to 16384");
     };
-    if asked.salt.is_empty() || asked.salt.len() > SALT_BYTES_MAX {
+    if req.salt.is_empty() || req.salt.len() > SALT_BYTES_MAX {
         return refuse("a salt has 1 to 128 bytes");
     }
-    if asked.salted_password.is_empty() || asked.salted_password.len() > SALTED_BYTES_MAX {
+    if req.salted_password.is_empty() || req.salted_password.len() > SALTED_BYTES_MAX {
         return refuse("a salted password has 1 to 128 bytes");
     }
     let Credential { salt, iterations, stored_key, server_key } =
-        Credential::of_salted(mechanism, &asked.salted_password, asked.salt.to_vec(), iterations);
+        Credential::of_salted(mechanism, &req.salted_password, req.salt.to_vec(), iterations);
     Ok(UserCredential { mechanism: mechanism.number() as u32, iterations, salt, stored_key, server_key })
 }
 
@@ -165,8 +165,8 @@ mod tests {
     use super::*;
 
     fn upsertion(iterations: i32, salt: &'static [u8], salted: &'static [u8]) -> ScramCredentialUpsertion {
-        let asked = ScramCredentialUpsertion::default().with_iterations(iterations);
-        asked.with_salt(Bytes::from_static(salt)).with_salted_password(Bytes::from_static(salted))
+        let req = ScramCredentialUpsertion::default().with_iterations(iterations);
+        req.with_salt(Bytes::from_static(salt)).with_salted_password(Bytes::from_static(salted))
     }
 
     #[test]
@@ -191,22 +191,22 @@ mod tests {
     #[test]
     fn one_error_rejects_all_changes_of_a_user() {
         let keep = |mechanism: Mechanism| derived(mechanism, &upsertion(4_096, b"salt", &[7; 32])).map(Some);
-        let refused = |users: &BTreeMap<StrBytes, Wanted>| users[&text("u")].as_ref().map_err(|(code, _)| *code).cloned();
+        let refused = |users: &BTreeMap<StrBytes, UserChange>| users[&text("u")].as_ref().map_err(|(code, _)| *code).cloned();
         let mut users = BTreeMap::new();
-        want(&mut users, &text("u"), Some(Mechanism::ScramSha256), keep);
-        want(&mut users, &text("u"), Some(Mechanism::ScramSha512), |_| Ok(None));
+        add_change(&mut users, &text("u"), Some(Mechanism::ScramSha256), keep);
+        add_change(&mut users, &text("u"), Some(Mechanism::ScramSha512), |_| Ok(None));
         let wanted = refused(&users).expect("nothing is wrong with it");
         assert_eq!((wanted.keep.len(), wanted.forget), (1, vec![2]));
-        want(&mut users, &text("v"), Some(Mechanism::ScramSha256), keep);
-        want(&mut users, &text("u"), Some(Mechanism::ScramSha512), keep);
+        add_change(&mut users, &text("v"), Some(Mechanism::ScramSha256), keep);
+        add_change(&mut users, &text("u"), Some(Mechanism::ScramSha512), keep);
         assert_eq!(refused(&users), Err(codes::DUPLICATE_RESOURCE));
-        want(&mut users, &text("u"), Some(Mechanism::ScramSha256), |_| Err(NOT_THERE));
+        add_change(&mut users, &text("u"), Some(Mechanism::ScramSha256), |_| Err(NOT_THERE));
         assert_eq!(refused(&users), Err(codes::DUPLICATE_RESOURCE), "the first error is reported");
         assert!(users[&text("v")].is_ok());
         let mut users = BTreeMap::new();
-        want(&mut users, &text("u"), None, keep);
+        add_change(&mut users, &text("u"), None, keep);
         assert_eq!(refused(&users), Err(codes::UNSUPPORTED_SASL_MECHANISM));
-        want(&mut users, &text(""), Some(Mechanism::ScramSha256), keep);
+        add_change(&mut users, &text(""), Some(Mechanism::ScramSha256), keep);
         assert_eq!(users[&text("")].as_ref().expect_err("no name").0, codes::UNACCEPTABLE_CREDENTIAL);
     }
 }

@@ -14,7 +14,7 @@
 
 use super::{
     Api, Reader, StrBytes, WireError, Writer,
-    header::Answer,
+    header::ResponseBody,
     versions::{self, API_VERSIONS},
 };
 use bytes::Bytes;
@@ -106,7 +106,7 @@ fn write_features(w: &mut Writer, features: &[&Feature<'_>], ends: impl Fn(&Feat
     });
 }
 
-impl Answer for ApiVersionsResponse<'_> {
+impl ResponseBody for ApiVersionsResponse<'_> {
     const API: Api = API_VERSIONS;
 
     fn write(&self, w: &mut Writer, version: i16) {

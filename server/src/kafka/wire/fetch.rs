@@ -19,7 +19,7 @@
 //! Flexible from version 12. The tagged partition fields of versions 17 and 18 are sent only by replicas and are ignored. Records are separate buffers of the response, copied only if small. Kafka's schemas: FetchRequest, FetchResponse.
 
 use super::{
-    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::Answer, table::least_bytes,
+    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::ResponseBody, table::least_bytes,
     versions::FETCH,
 };
 use bytes::Bytes;
@@ -286,7 +286,7 @@ impl FetchedPartition {
     }
 }
 
-impl Answer for FetchResponse {
+impl ResponseBody for FetchResponse {
     const API: Api = FETCH;
 
     fn write(&self, w: &mut Writer, version: i16) {

@@ -15,7 +15,7 @@ pub const LENGTH_BYTES: usize = 4;
 /// Upper bound on the configurable request size, in bytes, as in Kafka (`socket.request.max.bytes`). The start of a TLS hello or an HTTP request exceeds it when read as a length.
 pub const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Maximum memory reserved for a frame before its bytes arrive.
-const AHEAD_BYTES_MAX: usize = 1024 * 1024;
+const RESERVE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Parses a length prefix and checks it against `bytes_max` and [`FRAME_BYTES_MAX`].
 pub fn length(prefix: [u8; LENGTH_BYTES], bytes_max: usize) -> Result<usize, WireError> {
@@ -35,7 +35,7 @@ pub fn take(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, WireE
     let Some(&prefix) = buf.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let whole = LENGTH_BYTES + length(prefix, bytes_max)?;
     if buf.len() < whole {
-        buf.reserve((whole - buf.len()).min(AHEAD_BYTES_MAX));
+        buf.reserve((whole - buf.len()).min(RESERVE_BYTES_MAX));
         return Ok(None);
     }
     let mut frame = buf.split_to(whole);

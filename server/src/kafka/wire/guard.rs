@@ -29,7 +29,7 @@ pub fn decode_guarded<T: Decodable>(key: i16, version: i16, body: &mut Bytes) ->
 }
 
 /// Encodes a `kafka-protocol` response as a frame, in buffers to be sent in order.
-pub fn answer(api: &Api, version: i16, correlation_id: i32, body: &impl Encodable) -> Result<Vec<Bytes>, WireError> {
+pub fn encode_response(api: &Api, version: i16, correlation_id: i32, body: &impl Encodable) -> Result<Vec<Bytes>, WireError> {
     let mut w = response(api, version, correlation_id);
     body.encode(w.raw(), version).map_err(|e| WireError::Encode { name: api.name, version, why: e.to_string() })?;
     Ok(w.finish_frame())

@@ -76,7 +76,7 @@ pub fn response(api: &Api, version: i16, correlation_id: i32) -> Writer {
 }
 
 /// A response body with a handwritten encoder.
-pub trait Answer {
+pub trait ResponseBody {
     /// The API this response belongs to.
     const API: Api;
 

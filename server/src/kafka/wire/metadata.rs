@@ -13,7 +13,7 @@
 //!
 //! Flexible from 9 on. Kafka's schemas: MetadataRequest, MetadataResponse.
 
-use super::{Api, Element, Reader, StrBytes, Table, TopicId, WireError, Writer, header::Answer, table::least_bytes, versions::METADATA};
+use super::{Api, Element, Reader, StrBytes, Table, TopicId, WireError, Writer, header::ResponseBody, table::least_bytes, versions::METADATA};
 use bytes::Bytes;
 
 /// Sentinel for authorized operations that were not requested.
@@ -187,7 +187,7 @@ impl Partition {
     }
 }
 
-impl Answer for MetadataResponse {
+impl ResponseBody for MetadataResponse {
     const API: Api = METADATA;
 
     fn write(&self, w: &mut Writer, version: i16) {

@@ -40,7 +40,7 @@ pub mod versions;
 pub mod write;
 
 pub use error::WireError;
-pub use header::{Answer, Request, RequestHeader, response};
+pub use header::{ResponseBody, Request, RequestHeader, response};
 pub use read::{Reader, StrBytes, TopicId};
 pub use table::{Element, Table};
 pub use topic::{CurrentLeader, NodeEndpoint, TopicKey};

@@ -17,7 +17,7 @@
 //! Versions below 3 carried older message sets. They are advertised and refused, see [`Api::advertised_min`].
 
 use super::{
-    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::Answer, table::least_bytes,
+    Api, CurrentLeader, Element, NodeEndpoint, Reader, StrBytes, Table, TopicKey, WireError, Writer, header::ResponseBody, table::least_bytes,
     versions::PRODUCE,
 };
 use bytes::Bytes;
@@ -173,7 +173,7 @@ impl ProducePartitionResponse {
     }
 }
 
-impl Answer for ProduceResponse {
+impl ResponseBody for ProduceResponse {
     const API: Api = PRODUCE;
 
     fn write(&self, w: &mut Writer, version: i16) {

@@ -1,6 +1,6 @@
 //! Shared test helpers. The `kafka-protocol` crate is the reference implementation.
 
-use super::{Answer, CurrentLeader, NodeEndpoint, StrBytes, TopicId, TopicKey, WireError, Writer};
+use super::{ResponseBody, CurrentLeader, NodeEndpoint, StrBytes, TopicId, TopicKey, WireError, Writer};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     messages::{ResponseHeader, TopicName},
@@ -9,16 +9,16 @@ use kafka_protocol::{
 use proptest::prelude::*;
 
 /// Encodes a message with `kafka-protocol`.
-pub(crate) fn theirs(message: &impl Encodable, version: i16) -> Bytes {
+pub(crate) fn reference_encode(message: &impl Encodable, version: i16) -> Bytes {
     let mut out = BytesMut::new();
     message.encode(&mut out, version).expect("a message of this version");
     out.freeze()
 }
 
 /// Encodes a response and decodes all of it with `kafka-protocol`, checking the frame length and correlation id.
-pub(crate) fn as_they_read<A: Answer, T: Decodable>(answer: &A, version: i16) -> T {
-    let frame = Bytes::from(answer.frame(version, 4711).concat());
-    let mut rest = whole(frame);
+pub(crate) fn reference_decode<A: ResponseBody, T: Decodable>(response: &A, version: i16) -> T {
+    let frame = Bytes::from(response.frame(version, 4711).concat());
+    let mut rest = strip_length(frame);
     let header = ResponseHeader::decode(&mut rest, A::API.response_header(version)).expect("a header");
     assert_eq!(header.correlation_id, 4711);
     let message = T::decode(&mut rest, version).expect("a body of this version");
@@ -27,14 +27,14 @@ pub(crate) fn as_they_read<A: Answer, T: Decodable>(answer: &A, version: i16) ->
 }
 
 /// Encodes a response body with the handwritten encoder.
-pub(crate) fn ours<A: Answer>(answer: &A, version: i16) -> Bytes {
+pub(crate) fn encode_body<A: ResponseBody>(response: &A, version: i16) -> Bytes {
     let mut w = Writer::new(A::API.is_flexible(version));
-    answer.write(&mut w, version);
+    response.write(&mut w, version);
     Bytes::from(w.finish().concat())
 }
 
 /// Checks and strips a frame's length prefix.
-pub(crate) fn whole(mut frame: Bytes) -> Bytes {
+pub(crate) fn strip_length(mut frame: Bytes) -> Bytes {
     let length = frame.split_to(4);
     assert_eq!(length, (frame.len() as i32).to_be_bytes()[..], "the frame's length");
     frame
@@ -85,7 +85,7 @@ pub(crate) fn records() -> impl Strategy<Value = Bytes> {
 }
 
 /// Calls `read` with mutations of the valid `body`. Truncations must be rejected, and no mutation may panic.
-pub(crate) fn nearly<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T, WireError>) {
+pub(crate) fn check_mutations<T>(body: &Bytes, read: impl Fn(Bytes) -> Result<T, WireError>) {
     assert!(read(body.clone()).is_ok(), "the original body is invalid");
     for n in 0..body.len() {
         assert!(read(body.slice(..n)).is_err(), "{n} of {} bytes were read", body.len());

@@ -30,7 +30,7 @@ impl TopicKey {
 
     /// Returns a copy that does not keep the request buffer alive.
     #[must_use]
-    pub fn kept(&self) -> Self {
+    pub fn detached(&self) -> Self {
         match self {
             Self::Name(name) => Self::Name(StrBytes::from_string(name.to_string())),
             Self::Id(id) => Self::Id(*id),

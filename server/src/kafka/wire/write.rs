@@ -131,7 +131,7 @@ impl Writer {
         self.open.put_slice(&id.0);
     }
 
-    fn seven_bits(&mut self, mut n: u64) {
+    fn uvarlong(&mut self, mut n: u64) {
         while n >= 0x80 {
             self.open.put_u8(n as u8 | 0x80);
             n >>= 7;
@@ -141,7 +141,7 @@ impl Writer {
 
     /// Writes an unsigned number, seven bits a byte, lowest first.
     pub fn uvarint(&mut self, n: u32) {
-        self.seven_bits(u64::from(n));
+        self.uvarlong(u64::from(n));
     }
 
     /// Writes a signed number, zigzag.
@@ -151,7 +151,7 @@ impl Writer {
 
     /// Writes a signed number of 64 bits, zigzag.
     pub fn varlong(&mut self, n: i64) {
-        self.seven_bits(((n << 1) ^ (n >> 63)) as u64);
+        self.uvarlong(((n << 1) ^ (n >> 63)) as u64);
     }
 
     fn compact(&mut self, length: Option<usize>) {

@@ -10,7 +10,7 @@ fn config(memory_bytes: usize) -> NodeConfig {
         ip: IpAddr::from([127, 0, 0, 1]),
         tls: false,
         authenticate: false,
-        strangers: crate::security::Strangers::new(&[0; 32]),
+        fake_credentials: crate::security::FakeCredentials::new(&[0; 32]),
         rack: String::new(),
         join: Vec::new(),
         replace: None,
@@ -26,16 +26,16 @@ fn config(memory_bytes: usize) -> NodeConfig {
 #[test]
 fn memory_plan_leaves_a_reserve() {
     for memory in [0, 128 << 20, 1 << 30, 64 << 30] {
-        for (cores, homes) in [(1, 1), (2, 2), (2, 8), (16, 16), (64, 64)] {
-            let plan = config(memory).memory_plan(cores, homes);
+        for (cores, log_dirs) in [(1, 1), (2, 2), (2, 8), (16, 16), (64, 64)] {
+            let plan = config(memory).memory_plan(cores, log_dirs);
             let memory = memory.max(MEMORY_PER_CORE_MIN * cores);
-            let all = plan.tail * homes + plan.total(0) * cores;
+            let all = plan.tail * log_dirs + plan.total(0) * cores;
             assert!(all <= memory / 32 * 28 && all >= memory / 32 * 26, "{all} of {memory} for {cores} cores: {plan:?}");
-            assert!(plan.arriving - plan.frame_bytes_max() >= plan.frame_bytes_max(), "a frame fits in both the pool and the overflow reserve");
+            assert!(plan.receiving - plan.frame_bytes_max() >= plan.frame_bytes_max(), "a frame fits in both the pool and the overflow reserve");
             assert!(plan.frame_bytes_max() > 2 * millpond_runtime::limits::BATCH_BYTES_MAX);
-            assert!(plan.fetch_bytes_max() * 8 <= plan.leaving);
-            for home in 0..homes as u16 {
-                config(memory).log_config(home, cores, homes).check().expect("the log config is valid");
+            assert!(plan.fetch_bytes_max() * 8 <= plan.fetch_responses);
+            for log_dir in 0..log_dirs as u16 {
+                config(memory).log_config(log_dir, cores, log_dirs).check().expect("the log config is valid");
             }
         }
     }

@@ -25,12 +25,12 @@ fn at(offset: u64) -> Vec<Position> {
 }
 
 fn commit(offset: u64) -> CommitOffsets {
-    CommitOffsets { group: "g".into(), member_id: String::new(), member_epoch: 0, positions: at(offset), sequence: 0, committer: 0 }
+    CommitOffsets { group: "g".into(), member_id: String::new(), member_epoch: 0, offsets: at(offset), sequence: 0, committer: 0 }
 }
 
 async fn committed(core: &Node) -> Option<u64> {
     let reply = core.fetch_offsets(FetchOffsets { group: "g".into(), partitions: Vec::new() }).await.expect("fetched");
-    reply.positions.first().map(|p| p.offset)
+    reply.offsets.first().map(|p| p.offset)
 }
 
 fn run<F: Future<Output = ()> + 'static>(seed: u64, test: impl FnOnce(Node) -> F + 'static) {
@@ -48,7 +48,7 @@ fn offset_fetch_waits_for_in_flight_commits() {
             core.commit_offsets(commit(15)).await.expect("kept");
             let (here, log) = (Rc::clone(&core), core.logs.values().next().expect("one log directory").clone());
             let before = log.state(core.offsets(0).expect("here").group).expect("there").end_offset;
-            core.rt.spawn("committer", Share::Serve, async move {
+            core.rt.spawn("committer", SchedulingClass::Serve, async move {
                 here.commit_offsets(commit(401)).await.expect("kept");
             });
             let group = core.offsets(0).expect("here").group;
@@ -126,10 +126,10 @@ fn batch(producer_id: i64, sequence: i32) -> bytes::BytesMut {
 
 /// Appends a transactional batch that no coordinator knows about, which is the only way to create a hanging transaction.
 async fn append(core: &Node, producer_id: u64, sequence: i32) -> ProducerView {
-    let here = core.partition(core.route("t").expect("known").places[0].group).expect("here");
+    let here = core.partition(core.route("t").expect("known").partitions[0].group).expect("here");
     let batch = batch(producer_id as i64, sequence);
     let header = millpond_batch::Header::parse(&batch).expect("just built");
-    here.append(batch, header, core.rt.wall_ms()).expect("it may").settle(&here.log).await.expect("it lasts");
+    here.append(batch, header, core.rt.wall_ms()).expect("it may").wait_durable(&here.log).await.expect("it lasts");
     here.producer(producer_id).expect("it serves").expect("known")
 }
 
@@ -142,24 +142,24 @@ fn only_hanging_transactions_can_be_force_aborted() {
         run(seed, |core| async move {
             create(&core).await;
             let part = Part { topic: "t".into(), partition: 0 };
-            let group = core.route("t").expect("known").places[0].group;
+            let group = core.route("t").expect("known").partitions[0].group;
             let here = core.partition(group).expect("here");
             let aborted = || here.log.aborted(group, Offset(0), Offset(100)).len();
 
             // A producer without a coordinator.
             let seen = append(&core, 900, 0).await;
-            assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Ok(()));
+            assert_eq!(core.abort_hanging(&part, 900, seen).await.expect("it serves"), Ok(()));
             let after = here.producer(900).expect("it serves").expect("known");
             assert_eq!((after.open, after.ended, aborted()), (None, 1, 1));
-            assert_eq!(core.give_up_hanging(&part, 900, seen).await.expect("it serves"), Err(Refusal::Concurrent), "the producer state has changed");
+            assert_eq!(core.abort_hanging(&part, 900, seen).await.expect("it serves"), Err(Refusal::Concurrent), "the producer state has changed");
 
             // A producer whose coordinator does not know about this partition.
             let (id, epoch) = core.init_transactions("a".into(), 60_000, None).await.expect("it serves").expect("begun");
             assert_eq!(epoch, 0);
             let seen = append(&core, id, 0).await;
             let later = append(&core, id, 1).await;
-            assert_eq!(core.give_up_hanging(&part, id, seen).await.expect("it serves"), Err(Refusal::Concurrent), "the producer has advanced");
-            assert_eq!(core.give_up_hanging(&part, id, later).await.expect("it serves"), Ok(()));
+            assert_eq!(core.abort_hanging(&part, id, seen).await.expect("it serves"), Err(Refusal::Concurrent), "the producer has advanced");
+            assert_eq!(core.abort_hanging(&part, id, later).await.expect("it serves"), Ok(()));
             assert_eq!(aborted(), 2);
 
             // The next transaction is registered with the coordinator.
@@ -172,7 +172,7 @@ fn only_hanging_transactions_can_be_force_aborted() {
             };
             assert_eq!(core.join_transaction(&join).await.expect("it serves").refusal, i32::from(Refusal::None));
             let seen = append(&core, id, 2).await;
-            assert_eq!(core.give_up_hanging(&part, id, seen).await.expect("it serves"), Err(Refusal::State));
+            assert_eq!(core.abort_hanging(&part, id, seen).await.expect("it serves"), Err(Refusal::State));
             assert_eq!(core.end_transaction("a".into(), (id, 0), true, false).await.expect("it serves"), Ok((id, 0)));
             let after = here.producer(id).expect("it serves").expect("known");
             assert_eq!((after.open, after.ended > seen.ended, aborted()), (None, true, 2), "it took effect");
@@ -187,7 +187,7 @@ fn a_large_group_is_deleted_whole() {
         core.change(Change::Create(create)).await.expect("created");
         let all: Vec<Position> = (0..1_200).map(|partition| Position { partition, ..at(1).remove(0) }).collect();
         for some in all.chunks(1_000) {
-            core.commit_offsets(CommitOffsets { positions: some.to_vec(), ..commit(0) }).await.expect("kept");
+            core.commit_offsets(CommitOffsets { offsets: some.to_vec(), ..commit(0) }).await.expect("kept");
         }
         let group = || DeleteGroup { group: "g".into() };
         core.delete_group(group()).await.expect("deleted");
@@ -200,21 +200,21 @@ fn a_large_group_is_deleted_whole() {
 /// KIP-848 member state is synced before it is returned: after a power cut the member keeps its epoch, assignment and offsets.
 #[test]
 fn kip848_membership_survives_restart() {
-    use crate::coordinator::{classic::Speaker, consumer::Beat};
+    use crate::coordinator::{classic::MemberRef, consumer::ConsumerHeartbeat};
     for_seeds(20, |seed| {
         let sim = Sim::new(seed);
-        let join = || Beat {
+        let join = || ConsumerHeartbeat {
             group: "g".into(),
             member: "m".into(),
             rebalance_timeout_ms: Some(1_000),
             names: Some(vec!["t".into()]),
-            ..Beat::default()
+            ..ConsumerHeartbeat::default()
         };
-        let speaker = |generation| Speaker { group: "g".into(), member: "m".into(), generation, ..Speaker::default() };
+        let speaker = |generation| MemberRef { group: "g".into(), member: "m".into(), generation, ..MemberRef::default() };
         let before = sim.block_on(NODE, move |rt| async move {
             let core = core(rt).await.expect("a first start");
             create(&core).await;
-            let joined = core.beat_consumer(join()).await.expect("it serves").expect("joined");
+            let joined = core.consumer_heartbeat(join()).await.expect("it serves").expect("joined");
             core.commit_group(speaker(joined.epoch), at(15), None).await.expect("it serves").expect("kept");
             joined
         });
@@ -224,15 +224,15 @@ fn kip848_membership_survives_restart() {
         sim.restart(NODE);
         let after = sim.block_on(NODE, move |rt| async move {
             let core = core(rt).await.expect("a second start");
-            let says = Beat { group: "g".into(), member: "m".into(), epoch: before.epoch, owned: before.assigned, ..Beat::default() };
-            let beaten = core.beat_consumer(says).await.expect("it serves").expect("it is known");
-            assert_eq!((beaten.epoch, beaten.assigned), (before.epoch, None), "nothing has changed");
+            let request = ConsumerHeartbeat { group: "g".into(), member: "m".into(), epoch: before.epoch, owned: before.assigned, ..ConsumerHeartbeat::default() };
+            let response = core.consumer_heartbeat(request).await.expect("it serves").expect("it is known");
+            assert_eq!((response.epoch, response.assigned), (before.epoch, None), "nothing has changed");
             core.commit_group(speaker(before.epoch), at(16), None).await.expect("it serves").expect("kept");
-            let told = core.fetch_group(speaker(before.epoch)).await.expect("it serves").expect("a member may ask");
-            assert_eq!(told.0.positions.first().map(|p| p.offset), Some(16));
+            let fetched = core.fetch_group(speaker(before.epoch)).await.expect("it serves").expect("a member may ask");
+            assert_eq!(fetched.0.offsets.first().map(|p| p.offset), Some(16));
             assert!(core.fetch_group(speaker(before.epoch + 1)).await.expect("it serves").is_err());
-            let leaves = Beat { group: "g".into(), member: "m".into(), epoch: -1, ..Beat::default() };
-            core.beat_consumer(leaves).await.expect("it serves").expect("it has left");
+            let leaves = ConsumerHeartbeat { group: "g".into(), member: "m".into(), epoch: -1, ..ConsumerHeartbeat::default() };
+            core.consumer_heartbeat(leaves).await.expect("it serves").expect("it has left");
             assert_eq!(core.described_consumer("g".into()).await.expect("it serves"), None);
         });
         after.expect("the simulation completes");

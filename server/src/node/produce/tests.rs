@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     boot::tests::{NODE, core},
-    catalog::{Home, TopicSettings},
+    catalog::{LogDirId, TopicSettings},
 };
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::GroupConfig;
@@ -15,8 +15,8 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
     let sim = Sim::new(1);
     let results = sim.block_on(NODE, |rt| async move {
         let core = core(rt).await.expect("it starts");
-        let (group, home) = (GroupId(99), Home(0));
-        let (log, driver) = (core.logs[&home].clone(), core.drivers[&home].clone());
+        let (group, log_dir) = (GroupId(99), LogDirId(0));
+        let (log, driver) = (core.logs[&log_dir].clone(), core.drivers[&log_dir].clone());
         let members = Membership::first(7, BTreeMap::from([(7, NodeId(1))]));
         driver.create(group, GroupConfig::default(), &members).expect("created");
         driver.campaign(group);
@@ -29,7 +29,7 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
             builder.append(1, None, Some(b"value"), NO_HEADERS);
             let batch = builder.build(None).expect("no codec");
             let header = millpond_batch::check(&batch).expect("just built");
-            Outcome::Here(log.clone(), partition.append(batch, header, 1).expect("it leads"))
+            Outcome::Local(log.clone(), partition.append(batch, header, 1).expect("it leads"))
         };
         let kept = append();
         while !kept.is_ready() {
@@ -38,7 +38,7 @@ fn a_batch_whose_leader_is_gone_is_not_acknowledged() {
         let (lost, mut lost_too) = (append(), append());
         driver.close(group);
         assert!(lost.is_ready());
-        lost_too.settle().await;
+        lost_too.wait().await;
         [kept, lost, lost_too].map(Outcome::into_result)
     });
     let [kept, lost, lost_too] = results.expect("it runs");

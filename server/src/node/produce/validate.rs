@@ -11,7 +11,7 @@ use std::cell::RefCell;
 
 /// A topic's validation rules for produced batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Accepts {
+pub struct ProduceRules {
     /// The longest batch, in bytes (`max.message.bytes`).
     batch_bytes_max: usize,
     needs_keys: bool,
@@ -19,7 +19,7 @@ pub struct Accepts {
     timestamps: Option<(i64, i64)>,
 }
 
-impl From<&TopicSettings> for Accepts {
+impl From<&TopicSettings> for ProduceRules {
     fn from(settings: &TopicSettings) -> Self {
         let range = (settings.timestamp_before_max_ms, settings.timestamp_after_max_ms);
         Self {
@@ -30,7 +30,7 @@ impl From<&TopicSettings> for Accepts {
     }
 }
 
-impl Accepts {
+impl ProduceRules {
     fn rules(self, now_ms: i64) -> Rules {
         let (timestamp_min, timestamp_max) = match self.timestamps {
             Some((before, after)) => (now_ms.saturating_sub(before), now_ms.saturating_add(after)),
@@ -46,12 +46,12 @@ pub(in crate::node) struct Validator {
     /// Kept for the next batch; empty while one is validated.
     scratch: RefCell<Scratch>,
     /// Held by the one batch that keeps a decompressor between its steps.
-    turn: tokio::sync::Mutex<()>,
+    decompress_lock: tokio::sync::Mutex<()>,
 }
 
 impl<R: Rt> Core<R> {
     /// Validates a received batch and corrects its header.
-    pub(super) async fn validate(&self, accepts: Accepts, batch: &mut BytesMut) -> Result<Header, Failure> {
+    pub(super) async fn validate(&self, accepts: ProduceRules, batch: &mut BytesMut) -> Result<Header, Failure> {
         // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with it.
         check_length(batch.len(), accepts.batch_bytes_max)?;
         let rules = accepts.rules(self.record_ms());
@@ -71,18 +71,18 @@ impl<R: Rt> Core<R> {
     async fn validate_in_steps(&self, rules: Rules, batch: &[u8], scratch: &mut Scratch) -> Result<Validated, BatchError> {
         let limits = DecompressLimits::default();
         let mut validation = Validation::begin(batch, rules, limits, scratch)?;
-        let mut turn = None;
+        let mut guard = None;
         loop {
             if let Some(validated) = validation.step()? {
                 return Ok(validated);
             }
-            if validation.holds_memory() && turn.is_none() {
-                turn = self.validator.turn.try_lock().ok();
-                if turn.is_none() {
+            if validation.holds_memory() && guard.is_none() {
+                guard = self.validator.decompress_lock.try_lock().ok();
+                if guard.is_none() {
                     // Release all memory while waiting for the lock, then restart.
                     drop(validation);
                     *scratch = Scratch::default();
-                    turn = Some(self.validator.turn.lock().await);
+                    guard = Some(self.validator.decompress_lock.lock().await);
                     validation = Validation::begin(batch, rules, limits, scratch)?;
                 }
             }

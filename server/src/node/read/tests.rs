@@ -24,7 +24,7 @@ fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Node) -> F + 'static)
 }
 
 fn partition(core: &Node) -> Rc<Partition<SimRt>> {
-    core.partition(core.route("t").expect("known").places[0].group).expect("here")
+    core.partition(core.route("t").expect("known").partitions[0].group).expect("here")
 }
 
 /// Appends one batch of `records` records, transactional if `producer_id` is set, and waits for the sync.
@@ -37,7 +37,7 @@ async fn append(core: &Node, records: usize, producer_id: Option<i64>) {
     let batch = builder.build(producer_id.map(|id| Producer { id, epoch: 0, base_sequence: 0 })).expect("built");
     let header = millpond_batch::check(&batch).expect("just built");
     let partition = partition(core);
-    partition.append(batch, header, core.rt.wall_ms()).expect("taken").settle(&partition.log).await.expect("synced");
+    partition.append(batch, header, core.rt.wall_ms()).expect("taken").wait_durable(&partition.log).await.expect("synced");
 }
 
 /// A batch of one record.

@@ -54,19 +54,19 @@ fn hosts_and_implied_operations() {
 #[test]
 fn allows_some_accounts_for_deny_rules() {
     let some = |acls: &[&Acl]| of(acls.iter().map(|acl| (*acl).clone())).allows_some("User:ann", "::1", Write, Topic);
-    let let_one = acl(Topic, "ab", Literal, "User:ann", Write, Allow);
-    let let_some = acl(Topic, "ab", Prefixed, "User:*", All, Allow);
+    let allow_literal = acl(Topic, "ab", Literal, "User:ann", Write, Allow);
+    let allow_prefix = acl(Topic, "ab", Prefixed, "User:*", All, Allow);
     let deny = |name: &str, pattern| acl(Topic, name, pattern, "User:ann", Write, Deny);
-    assert!(!some(&[]) && some(&[&let_one]) && some(&[&let_some]));
+    assert!(!some(&[]) && some(&[&allow_literal]) && some(&[&allow_prefix]));
     assert!(
         !some(&[&acl(Topic, "ab", Literal, "User:ann", Read, Allow)]) && !some(&[&acl(Group, "ab", Literal, "User:ann", Write, Allow)])
     );
     assert!(
-        !some(&[&let_one, &deny("ab", Literal)]) && !some(&[&let_one, &deny("a", Prefixed)]) && !some(&[&let_one, &deny("*", Literal)])
+        !some(&[&allow_literal, &deny("ab", Literal)]) && !some(&[&allow_literal, &deny("a", Prefixed)]) && !some(&[&allow_literal, &deny("*", Literal)])
     );
-    assert!(some(&[&let_one, &deny("abc", Prefixed)]) && some(&[&let_one, &deny("b", Literal)]));
-    assert!(some(&[&let_some, &deny("ab", Literal)]), "abc is still allowed");
-    assert!(!some(&[&let_some, &deny("ab", Prefixed)]) && !some(&[&let_some, &deny("*", Literal)]));
+    assert!(some(&[&allow_literal, &deny("abc", Prefixed)]) && some(&[&allow_literal, &deny("b", Literal)]));
+    assert!(some(&[&allow_prefix, &deny("ab", Literal)]), "abc is still allowed");
+    assert!(!some(&[&allow_prefix, &deny("ab", Prefixed)]) && !some(&[&allow_prefix, &deny("*", Literal)]));
     assert!(some(&[&acl(Topic, "*", Literal, "User:ann", Write, Allow), &deny("*", Prefixed)]), "a is still allowed");
 }
 
@@ -98,21 +98,21 @@ fn filters_match_as_in_kafka() {
     let literal = acl(Topic, "ab", Literal, "User:ann", Read, Allow);
     let prefixed = acl(Topic, "a", Prefixed, "User:ann", Read, Allow);
     let all = acl(Topic, "*", Literal, "User:ann", Read, Allow);
-    let means = |pattern, name: Option<&str>| {
+    let matches = |pattern, name: Option<&str>| {
         let filter = Filter { pattern, name: name.map(Into::into), ..Filter::default() };
-        [&literal, &prefixed, &all].map(|acl| filter.means(acl))
+        [&literal, &prefixed, &all].map(|acl| filter.matches(acl))
     };
-    assert_eq!(means(Meant::Any, None), [true; 3]);
-    assert_eq!(means(Meant::Any, Some("ab")), [true, false, false]);
-    assert_eq!(means(Meant::Any, Some("a")), [false, true, false]);
-    assert_eq!(means(Meant::As(Literal), Some("*")), [false, false, true]);
-    assert_eq!(means(Meant::As(Prefixed), None), [false, true, false]);
-    assert_eq!(means(Meant::Match, Some("ab")), [true, true, true]);
-    assert_eq!(means(Meant::Match, Some("b")), [false, false, true]);
+    assert_eq!(matches(PatternFilter::Any, None), [true; 3]);
+    assert_eq!(matches(PatternFilter::Any, Some("ab")), [true, false, false]);
+    assert_eq!(matches(PatternFilter::Any, Some("a")), [false, true, false]);
+    assert_eq!(matches(PatternFilter::Exact(Literal), Some("*")), [false, false, true]);
+    assert_eq!(matches(PatternFilter::Exact(Prefixed), None), [false, true, false]);
+    assert_eq!(matches(PatternFilter::Match, Some("ab")), [true, true, true]);
+    assert_eq!(matches(PatternFilter::Match, Some("b")), [false, false, true]);
     let filter = |change: &dyn Fn(&mut Filter)| {
         let mut filter = Filter::default();
         change(&mut filter);
-        filter.means(&literal)
+        filter.matches(&literal)
     };
     assert!(filter(&|f| f.resource = Some(Topic)) && !filter(&|f| f.resource = Some(Group)));
     assert!(filter(&|f| f.principal = Some("User:ann".into())) && !filter(&|f| f.principal = Some("User:*".into())));

@@ -3,10 +3,10 @@ use crate::security::{ITERATIONS_DEFAULT, check_password, nonce};
 use proptest::prelude::*;
 use std::num::NonZeroU32;
 
-const MANY: NonZeroU32 = NonZeroU32::new(4_096).expect("not zero");
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("not zero");
 
-fn strangers() -> Strangers {
-    Strangers::new(&[7; 32])
+fn fakes() -> FakeCredentials {
+    FakeCredentials::new(&[7; 32])
 }
 
 /// Computes the client-final message and the expected server-final message, exactly as in RFC 5802.
@@ -35,11 +35,11 @@ fn prove_again(mechanism: Mechanism, first_bare: &str, server_first: &str, passw
     (format!("{without_proof},p={}", base64::encode(&proof)), format!("v={}", base64::encode(shown.as_ref())))
 }
 
-fn exchange(mechanism: Mechanism, header: &str, name: &str, known: Option<&Credential>, password: &[u8]) -> Result<String, Refused> {
+fn exchange(mechanism: Mechanism, header: &str, name: &str, known: Option<&Credential>, password: &[u8]) -> Result<String, ScramError> {
     let bare = format!("n={name},r=theirs");
-    let (scram, answer) = Scram::begin(mechanism, format!("{header}{bare}").as_bytes(), &nonce(), &strangers(), |_| known.cloned())?;
-    let answer = String::from_utf8(answer).expect("text");
-    let (proof, expected) = prove(mechanism, &bare, &answer, password, header);
+    let (scram, response) = Scram::begin(mechanism, format!("{header}{bare}").as_bytes(), &nonce(), &fakes(), |_| known.cloned())?;
+    let response = String::from_utf8(response).expect("text");
+    let (proof, expected) = prove(mechanism, &bare, &response, password, header);
     let (user, shown) = scram.finish(proof.as_bytes())?;
     assert_eq!(String::from_utf8(shown).expect("text"), expected, "the server signature is valid");
     Ok(user)
@@ -48,13 +48,13 @@ fn exchange(mechanism: Mechanism, header: &str, name: &str, known: Option<&Crede
 /// librdkafka before 2.6.1 repeats its nonce before the combined nonce (its pull request 4895). No other prefix is accepted.
 #[test]
 fn repeated_client_nonce_is_accepted() {
-    let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", MANY);
-    for (again, is_taken) in [("", true), ("theirs", true), ("theirstheirs", false), ("others", false)] {
-        let begun = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", &nonce(), &strangers(), |_| Some(credential.clone()));
-        let (scram, answer) = begun.expect("valid client-first message");
-        let answer = String::from_utf8(answer).expect("text");
-        let (proof, _) = prove_again(Mechanism::ScramSha256, "n=user,r=theirs", &answer, b"secret", "n,,", again);
-        assert_eq!(scram.finish(proof.as_bytes()).is_ok(), is_taken, "{again}");
+    let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", ITERATIONS);
+    for (again, is_accepted) in [("", true), ("theirs", true), ("theirstheirs", false), ("others", false)] {
+        let begun = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", &nonce(), &fakes(), |_| Some(credential.clone()));
+        let (scram, response) = begun.expect("valid client-first message");
+        let response = String::from_utf8(response).expect("text");
+        let (proof, _) = prove_again(Mechanism::ScramSha256, "n=user,r=theirs", &response, b"secret", "n,,", again);
+        assert_eq!(scram.finish(proof.as_bytes()).is_ok(), is_accepted, "{again}");
     }
 }
 
@@ -62,13 +62,13 @@ fn repeated_client_nonce_is_accepted() {
 fn rfc_7677_test_vector() {
     let salt = base64::decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
     let mut salted = [0; 32];
-    ring::pbkdf2::derive(ring::pbkdf2::PBKDF2_HMAC_SHA256, MANY, &salt, b"pencil", &mut salted);
-    let credential = Credential::of_salted(Mechanism::ScramSha256, &salted, salt, MANY.get());
+    ring::pbkdf2::derive(ring::pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, b"pencil", &mut salted);
+    let credential = Credential::of_salted(Mechanism::ScramSha256, &salted, salt, ITERATIONS.get());
     let find = |user: &str| (user == "user").then(|| credential.clone());
     let (first, ours) = (b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO", "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0");
-    let (scram, answer) = Scram::begin(Mechanism::ScramSha256, first, ours, &strangers(), find).expect("valid client-first message");
+    let (scram, response) = Scram::begin(Mechanism::ScramSha256, first, ours, &fakes(), find).expect("valid client-first message");
     assert_eq!(
-        String::from_utf8(answer).expect("text"),
+        String::from_utf8(response).expect("text"),
         "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
     );
     let last = b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
@@ -81,48 +81,48 @@ fn rfc_7677_test_vector() {
 #[test]
 fn both_mechanisms_accept_only_the_correct_password() {
     for mechanism in Mechanism::ALL {
-        let credential = Credential::of_password(mechanism, b"secret", MANY);
-        assert_eq!(credential.fault(mechanism), None);
+        let credential = Credential::of_password(mechanism, b"secret", ITERATIONS);
+        assert_eq!(credential.validation_error(mechanism), None);
         let with = |header: &str, name: &str, password: &[u8]| exchange(mechanism, header, name, Some(&credential), password);
         assert_eq!(with("n,,", "ann", b"secret").as_deref(), Ok("ann"));
         assert_eq!(with("y,,", "ann", b"secret").as_deref(), Ok("ann"));
         assert_eq!(with("n,a=ann,", "ann", b"secret").as_deref(), Ok("ann"), "the authorization id may equal the user name");
         assert_eq!(with("n,,", "a=2Cb=3Dc", b"secret").as_deref(), Ok("a,b=c"));
-        assert_eq!(with("n,,", "ann", b"secre"), Err(Refused::Wrong));
-        assert_eq!(with("n,a=bob,", "ann", b"secret"), Err(Refused::OtherUser));
-        assert_eq!(with("p=tls-unique,,", "ann", b"secret"), Err(Refused::Unsupported("channel binding")));
+        assert_eq!(with("n,,", "ann", b"secre"), Err(ScramError::InvalidCredentials));
+        assert_eq!(with("n,a=bob,", "ann", b"secret"), Err(ScramError::OtherUser));
+        assert_eq!(with("p=tls-unique,,", "ann", b"secret"), Err(ScramError::Unsupported("channel binding")));
         assert!(check_password(&credential, mechanism, b"secret") && !check_password(&credential, mechanism, b""));
-        assert_eq!(exchange(mechanism, "n,,", "eve", None, b"secret"), Err(Refused::Wrong), "as a wrong password");
+        assert_eq!(exchange(mechanism, "n,,", "eve", None, b"secret"), Err(ScramError::InvalidCredentials), "as a wrong password");
     }
 }
 
 #[test]
 fn unknown_user_is_not_revealed() {
-    let ask = |name: &str| {
+    let send_first = |name: &str| {
         let first = format!("n,,n={name},r=theirs");
-        let (_, answer) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &strangers(), |_| None).expect("valid client-first message");
-        String::from_utf8(answer).expect("text")
+        let (_, response) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &fakes(), |_| None).expect("valid client-first message");
+        String::from_utf8(response).expect("text")
     };
-    let answer = ask("nobody");
-    assert_eq!(answer, ask("nobody"), "the same salt each time");
-    assert_ne!(answer, ask("nobody2"));
-    assert!(answer.starts_with("r=theirsours,s=") && answer.ends_with(&format!(",i={ITERATIONS_DEFAULT}")), "{answer}");
-    let real = Credential::of_password(Mechanism::ScramSha512, b"x", MANY);
+    let response = send_first("nobody");
+    assert_eq!(response, send_first("nobody"), "the same salt each time");
+    assert_ne!(response, send_first("nobody2"));
+    assert!(response.starts_with("r=theirsours,s=") && response.ends_with(&format!(",i={ITERATIONS_DEFAULT}")), "{response}");
+    let real = Credential::of_password(Mechanism::ScramSha512, b"x", ITERATIONS);
     let among: Vec<u32> = ["a", "b", "c", "d", "e", "f"]
-        .map(|name| strangers().among([4_096, 8_192].into_iter()).credential(Mechanism::ScramSha512, name).iterations)
+        .map(|name| fakes().with_iterations([4_096, 8_192].into_iter()).credential(Mechanism::ScramSha512, name).iterations)
         .into();
     assert!(among.contains(&4_096) && among.contains(&8_192), "iteration counts follow those of real users: {among:?}");
-    let made_up = strangers().credential(Mechanism::ScramSha512, "nobody");
+    let made_up = fakes().credential(Mechanism::ScramSha512, "nobody");
     assert_eq!((real.salt.len(), real.stored_key.len()), (made_up.salt.len(), made_up.stored_key.len()));
-    assert_eq!(made_up.fault(Mechanism::ScramSha512), None);
+    assert_eq!(made_up.validation_error(Mechanism::ScramSha512), None);
 }
 
 #[test]
 fn invalid_client_first_messages_are_rejected() {
-    let ask = |first: &str| Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &strangers(), |_| None).map(drop);
-    assert_eq!(ask("n,,n=user,r=nonce,whatever=x"), Ok(()), "optional extensions are ignored");
-    assert_eq!(ask("n,,n=user,r=nonce,tokenauth=true"), Err(Refused::Unsupported("a delegation token")));
-    assert_eq!(ask("n,,m=x,n=user,r=nonce"), Err(Refused::Unsupported("a mandatory extension")));
+    let send_first = |first: &str| Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &fakes(), |_| None).map(drop);
+    assert_eq!(send_first("n,,n=user,r=nonce,whatever=x"), Ok(()), "optional extensions are ignored");
+    assert_eq!(send_first("n,,n=user,r=nonce,tokenauth=true"), Err(ScramError::Unsupported("a delegation token")));
+    assert_eq!(send_first("n,,m=x,n=user,r=nonce"), Err(ScramError::Unsupported("a mandatory extension")));
     let long = "x".repeat(USER_BYTES_MAX + 1);
     for first in [
         "",
@@ -147,22 +147,22 @@ fn invalid_client_first_messages_are_rejected() {
         &format!("n,,n=user,r={}", "x".repeat(NONCE_BYTES_MAX + 1)),
         &format!("n,,n=user,r=nonce,a={}", "x".repeat(MESSAGE_BYTES_MAX)),
     ] {
-        assert!(matches!(ask(first), Err(Refused::Malformed(_))), "{first:?}: {:?}", ask(first));
+        assert!(matches!(send_first(first), Err(ScramError::Malformed(_))), "{first:?}: {:?}", send_first(first));
     }
 }
 
 #[test]
 fn invalid_client_final_messages_are_rejected() {
-    let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", MANY);
+    let credential = Credential::of_password(Mechanism::ScramSha256, b"secret", ITERATIONS);
     let bare = "n=user,r=theirs";
-    let say = |change: &dyn Fn(String) -> String| {
+    let send_final = |change: &dyn Fn(String) -> String| {
         let first = format!("n,,{bare}");
         let find = |_: &str| Some(credential.clone());
-        let (scram, answer) = Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &strangers(), find).expect("valid client-first message");
-        let (last, _) = prove(Mechanism::ScramSha256, bare, &String::from_utf8(answer).expect("text"), b"secret", "n,,");
+        let (scram, response) = Scram::begin(Mechanism::ScramSha256, first.as_bytes(), "ours", &fakes(), find).expect("valid client-first message");
+        let (last, _) = prove(Mechanism::ScramSha256, bare, &String::from_utf8(response).expect("text"), b"secret", "n,,");
         scram.finish(change(last).as_bytes()).map(drop)
     };
-    assert_eq!(say(&|last| last), Ok(()));
+    assert_eq!(send_final(&|last| last), Ok(()));
     for change in [
         |_: String| String::new(),
         |last: String| last.replace("theirsours", "theirs"),
@@ -174,18 +174,18 @@ fn invalid_client_final_messages_are_rejected() {
         |last: String| format!("{last}AAAA"),
         |last: String| format!("{last},x=y"),
     ] {
-        assert!(matches!(say(&change), Err(Refused::Malformed(_))), "{}", change("c=biws,r=theirsours,p=...".into()));
+        assert!(matches!(send_final(&change), Err(ScramError::Malformed(_))), "{}", change("c=biws,r=theirsours,p=...".into()));
     }
-    assert_eq!(say(&|last| last.replace(",p=", ",x=y,p=")), Err(Refused::Wrong), "the extension was not signed");
-    assert_eq!(say(&|last| last.replace(",p=", ",m=y,p=")), Err(Refused::Unsupported("a mandatory extension")));
+    assert_eq!(send_final(&|last| last.replace(",p=", ",x=y,p=")), Err(ScramError::InvalidCredentials), "the extension was not signed");
+    assert_eq!(send_final(&|last| last.replace(",p=", ",m=y,p=")), Err(ScramError::Unsupported("a mandatory extension")));
 }
 
 proptest! {
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, last: Vec<u8>) {
-        let begun = Scram::begin(Mechanism::ScramSha256, &bytes, "ours", &strangers(), |_| None);
+        let begun = Scram::begin(Mechanism::ScramSha256, &bytes, "ours", &fakes(), |_| None);
         prop_assert!(begun.is_err() || bytes.len() > 8);
-        let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &strangers(), |_| None).expect("it begins");
+        let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &fakes(), |_| None).expect("it begins");
         prop_assert!(scram.finish(&last).is_err());
     }
 
@@ -194,11 +194,11 @@ proptest! {
         first in "[ynp](=.{0,3})?,(a=.{0,5})?,(m=.{0,2},)?n=.{0,8}(=2C|=3D|=)?.{0,4},r=.{0,8}(,.{0,3}=.{0,4})?",
         last in "c=(biws|.{0,4}),r=(theirs|.{0,3})(ours|.{0,3}),(.{0,3}=.{0,3},)?p=[A-Za-z0-9+/]{0,44}={0,3}",
     ) {
-        if let Ok((scram, answer)) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &strangers(), |_| None) {
+        if let Ok((scram, answer)) = Scram::begin(Mechanism::ScramSha512, first.as_bytes(), "ours", &fakes(), |_| None) {
             prop_assert!(answer.starts_with(b"r="));
             prop_assert!(scram.finish(last.as_bytes()).is_err());
         }
-        let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &strangers(), |_| None).expect("it begins");
+        let (scram, _) = Scram::begin(Mechanism::ScramSha256, b"n,,n=user,r=theirs", "ours", &fakes(), |_| None).expect("it begins");
         prop_assert!(scram.finish(last.as_bytes()).is_err());
     }
 

@@ -3,7 +3,7 @@
 use super::{client::Raw, requests::frame};
 use crate::{
     honest::Honest,
-    node::{MEMORY, Node, PATIENCE},
+    node::{MEMORY, Node, TIMEOUT},
     wire::{Client, fill},
 };
 use std::time::Duration;
@@ -25,8 +25,8 @@ fn varint(mut n: usize) -> Vec<u8> {
 }
 
 /// Encodes an array of as many copies of `element` as fit in `BYTES`, up to `count_max`.
-fn array(flexible: bool, element: &[u8], most: usize) -> Vec<u8> {
-    let count = (BYTES / element.len()).min(most);
+fn array(flexible: bool, element: &[u8], count_max: usize) -> Vec<u8> {
+    let count = (BYTES / element.len()).min(count_max);
     let head = if flexible { varint(count + 1) } else { (count as u32).to_be_bytes().to_vec() };
     [&head[..], &element.repeat(count)].concat()
 }
@@ -101,8 +101,8 @@ const ALL: &[Many] = &[
 ];
 
 impl Many {
-    fn frame(&self, most: usize) -> Vec<u8> {
-        let body = [self.before, &array(self.flexible, self.element, most), self.behind].concat();
+    fn frame(&self, count_max: usize) -> Vec<u8> {
+        let body = [self.before, &array(self.flexible, self.element, count_max), self.behind].concat();
         frame(self.key, self.version, self.flexible, &body)
     }
 }
@@ -115,8 +115,8 @@ fn requests_with_many_elements_stay_within_the_memory_budget() {
     let mut honest = Honest::new(&node);
     Client::connect(&node.address()).create("t", 1);
     for many in ALL {
-        for most in [usize::MAX, 256 * 1024 - 8, 16_000] {
-            let bytes = many.frame(most);
+        for count_max in [usize::MAX, 256 * 1024 - 8, 16_000] {
+            let bytes = many.frame(count_max);
             let mut open: Vec<Raw> = (0..AT_ONCE).map(|n| Raw::connect(&node.core((n % 2) as u16))).collect();
             for raw in &mut open {
                 raw.send(&bytes);
@@ -124,10 +124,10 @@ fn requests_with_many_elements_stay_within_the_memory_budget() {
             }
             honest.round(&node);
             for raw in &mut open {
-                let heard = raw.listen(PATIENCE);
-                assert!(heard.closed && heard.answers <= 1, "{}: {heard:?}", many.what);
+                let received = raw.drain(TIMEOUT);
+                assert!(received.closed && received.responses <= 1, "{}: {received:?}", many.what);
             }
-            println!("{}, at most {most}: {} at the most so far", many.what, node.peak());
+            println!("{}, at most {count_max}: {} at the most so far", many.what, node.peak());
         }
         node.check_memory();
     }

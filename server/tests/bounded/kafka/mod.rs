@@ -7,7 +7,7 @@
 //! - [`stalled`]: connections that stall mid-request
 
 mod client;
-mod crowds;
+mod stalled;
 mod frames;
 mod many;
 mod requests;

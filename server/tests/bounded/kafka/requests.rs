@@ -18,7 +18,7 @@ use kafka_protocol::{
 use uuid::Uuid;
 
 /// A valid encoded request.
-pub(crate) struct Sound {
+pub(crate) struct ValidRequest {
     /// API key.
     pub(crate) key: i16,
     pub(crate) version: i16,
@@ -28,14 +28,14 @@ pub(crate) struct Sound {
 }
 
 /// Correlation ID of all requests.
-pub(crate) const NUMBER: i32 = 4711;
+pub(crate) const CORRELATION_ID: i32 = 4711;
 
 /// Encodes a request frame with a correct length prefix.
 pub(crate) fn frame(key: i16, version: i16, flexible: bool, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; 4];
     frame.extend(key.to_be_bytes());
     frame.extend(version.to_be_bytes());
-    frame.extend(NUMBER.to_be_bytes());
+    frame.extend(CORRELATION_ID.to_be_bytes());
     frame.extend([0, 4, b't', b'e', b's', b't']);
     frame.extend(flexible.then_some(0));
     frame.extend(body);
@@ -44,7 +44,7 @@ pub(crate) fn frame(key: i16, version: i16, flexible: bool, body: &[u8]) -> Vec<
     frame
 }
 
-impl Sound {
+impl ValidRequest {
     /// Encodes the request's frame with a different body.
     pub(crate) fn with(&self, body: &[u8]) -> Vec<u8> {
         frame(self.key, self.version, self.flexible, body)
@@ -70,22 +70,22 @@ fn group(version: i16) -> GroupId {
 }
 
 /// Encodes the request built by `make` for each version in the range.
-fn each<T: Request>((min, max): (i16, i16), make: impl Fn(i16) -> T) -> Vec<Sound> {
+fn each<T: Request>((min, max): (i16, i16), make: impl Fn(i16) -> T) -> Vec<ValidRequest> {
     let range = min.max(<T as Message>::VERSIONS.min)..=max.min(<T as Message>::VERSIONS.max);
     let one = |version| {
         let mut body = BytesMut::new();
         make(version).encode(&mut body, version).unwrap_or_else(|e| panic!("key {} in version {version}: {e}", T::KEY));
-        Sound { key: T::KEY, version, flexible: T::header_version(version) >= 2, body: body.to_vec() }
+        ValidRequest { key: T::KEY, version, flexible: T::header_version(version) >= 2, body: body.to_vec() }
     };
     range.map(one).collect()
 }
 
-fn plain<T: Request + Default>(versions: (i16, i16)) -> Vec<Sound> {
+fn plain<T: Request + Default>(versions: (i16, i16)) -> Vec<ValidRequest> {
     each(versions, |_| T::default())
 }
 
 /// Returns valid requests of an API for a range of versions.
-pub(crate) fn of(key: i16, versions: (i16, i16)) -> Vec<Sound> {
+pub(crate) fn of(key: i16, versions: (i16, i16)) -> Vec<ValidRequest> {
     match key {
         0 => each(versions, produce),
         1 => each(versions, fetch),
@@ -112,18 +112,18 @@ pub(crate) fn of(key: i16, versions: (i16, i16)) -> Vec<Sound> {
 }
 
 /// Returns requests of the transaction APIs for the transactional ID `tx`.
-fn of_transactions(key: i16, versions: (i16, i16)) -> Vec<Sound> {
+fn of_transactions(key: i16, versions: (i16, i16)) -> Vec<ValidRequest> {
     let id = || TransactionalId(text("tx"));
     match key {
         22 => each(versions, |_| InitProducerIdRequest::default().with_transactional_id(Some(id())).with_transaction_timeout_ms(60_000)),
         24 => each(versions, |_| {
             let some = ap::AddPartitionsToTxnTopic::default().with_name(topic("t")).with_partitions(vec![0, 9]);
-            let asked = AddPartitionsToTxnRequest::default().with_v3_and_below_transactional_id(id());
-            asked.with_v3_and_below_producer_id(ProducerId(1)).with_v3_and_below_topics(vec![some])
+            let request = AddPartitionsToTxnRequest::default().with_v3_and_below_transactional_id(id());
+            request.with_v3_and_below_producer_id(ProducerId(1)).with_v3_and_below_topics(vec![some])
         }),
         25 => each(versions, |version| {
-            let asked = AddOffsetsToTxnRequest::default().with_transactional_id(id());
-            asked.with_producer_id(ProducerId(1)).with_group_id(group(version))
+            let request = AddOffsetsToTxnRequest::default().with_transactional_id(id());
+            request.with_producer_id(ProducerId(1)).with_group_id(group(version))
         }),
         26 => each(versions, |_| EndTxnRequest::default().with_transactional_id(id()).with_producer_id(ProducerId(1)).with_committed(true)),
         27 => each(versions, |_| {
@@ -134,8 +134,8 @@ fn of_transactions(key: i16, versions: (i16, i16)) -> Vec<Sound> {
         28 => each(versions, |version| {
             let one = |n| to::TxnOffsetCommitRequestPartition::default().with_partition_index(n).with_committed_offset(1);
             let some = to::TxnOffsetCommitRequestTopic::default().with_name(topic("t")).with_partitions(vec![one(0), one(9)]);
-            let asked = TxnOffsetCommitRequest::default().with_transactional_id(id()).with_group_id(group(version));
-            asked.with_producer_id(ProducerId(1)).with_topics(vec![some])
+            let request = TxnOffsetCommitRequest::default().with_transactional_id(id()).with_group_id(group(version));
+            request.with_producer_id(ProducerId(1)).with_topics(vec![some])
         }),
         61 => each(versions, |_| {
             let some = dpr::TopicRequest::default().with_name(topic("t")).with_partition_indexes(vec![0, 9]);
@@ -143,39 +143,39 @@ fn of_transactions(key: i16, versions: (i16, i16)) -> Vec<Sound> {
         }),
         65 => each(versions, |_| DescribeTransactionsRequest::default().with_transactional_ids(vec![id(), TransactionalId(text("no"))])),
         _ => each(versions, |version| {
-            let asked = ListTransactionsRequest::default().with_state_filters(vec![text("Ongoing"), text("Strange")]);
-            asked.with_transactional_id_pattern((version >= 2).then(|| text("t(x|y)*")))
+            let request = ListTransactionsRequest::default().with_state_filters(vec![text("Ongoing"), text("Strange")]);
+            request.with_transactional_id_pattern((version >= 2).then(|| text("t(x|y)*")))
         }),
     }
 }
 
-fn of_groups(key: i16, versions: (i16, i16)) -> Vec<Sound> {
+fn of_groups(key: i16, versions: (i16, i16)) -> Vec<ValidRequest> {
     match key {
         8 => each(versions, offset_commit),
         9 => each(versions, offset_fetch),
         10 => each(versions, |version| {
-            let asked = FindCoordinatorRequest::default();
-            if version >= 4 { asked.with_coordinator_keys(vec![text("a"), text("b")]) } else { asked.with_key(text("a")) }
+            let request = FindCoordinatorRequest::default();
+            if version >= 4 { request.with_coordinator_keys(vec![text("a"), text("b")]) } else { request.with_key(text("a")) }
         }),
         11 => each(versions, join_group),
         12 => each(versions, |version| {
             HeartbeatRequest::default().with_group_id(group(version)).with_member_id(text("m")).with_generation_id(1)
         }),
         13 => each(versions, |version| {
-            let asked = LeaveGroupRequest::default().with_group_id(group(version));
+            let request = LeaveGroupRequest::default().with_group_id(group(version));
             let member = || lg::MemberIdentity::default().with_member_id(text("m"));
-            if version >= 3 { asked.with_members(vec![member(), member()]) } else { asked.with_member_id(text("m")) }
+            if version >= 3 { request.with_members(vec![member(), member()]) } else { request.with_member_id(text("m")) }
         }),
         _ => each(versions, sync_group),
     }
 }
 
-fn of_administration(key: i16, versions: (i16, i16)) -> Vec<Sound> {
+fn of_administration(key: i16, versions: (i16, i16)) -> Vec<ValidRequest> {
     match key {
         19 => each(versions, create_topics),
         20 => each(versions, |version| {
-            let asked = DeleteTopicsRequest::default().with_timeout_ms(100);
-            if version >= 6 { asked } else { asked.with_topic_names(vec![topic("gone"), topic("gone-too")]) }
+            let request = DeleteTopicsRequest::default().with_timeout_ms(100);
+            if version >= 6 { request } else { request.with_topic_names(vec![topic("gone"), topic("gone-too")]) }
         }),
         21 => each(versions, |_| {
             let partition = dr::DeleteRecordsPartition::default().with_offset(1);
@@ -205,8 +205,8 @@ fn of_administration(key: i16, versions: (i16, i16)) -> Vec<Sound> {
         }),
         32 => each(versions, |_| {
             let one = |keys| {
-                let asked = dc::DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text("t"));
-                asked.with_configuration_keys(keys)
+                let request = dc::DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text("t"));
+                request.with_configuration_keys(keys)
             };
             DescribeConfigsRequest::default().with_resources(vec![one(None), one(Some(vec![text("retention.ms")]))])
         }),
@@ -229,7 +229,7 @@ fn of_administration(key: i16, versions: (i16, i16)) -> Vec<Sound> {
 }
 
 /// Returns requests for replicas, quotas, users and the new consumer group protocol.
-fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<Sound> {
+fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<ValidRequest> {
     match key {
         35 => each(versions, |_| {
             let some = ld::DescribableLogDirTopic::default().with_topic(topic("t")).with_partitions(vec![0, 9]);
@@ -271,12 +271,12 @@ fn of_the_cluster(key: i16, versions: (i16, i16)) -> Vec<Sound> {
             AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]).with_upsertions(vec![kept])
         }),
         68 => each(versions, |version| {
-            let asked = ConsumerGroupHeartbeatRequest::default()
+            let request = ConsumerGroupHeartbeatRequest::default()
                 .with_group_id(GroupId(text(&format!("beaten-{version}"))))
                 .with_member_id(text("m"))
                 .with_rebalance_timeout_ms(1_000)
                 .with_subscribed_topic_names(Some(vec![topic("t")]));
-            asked.with_topic_partitions(Some(Vec::new()))
+            request.with_topic_partitions(Some(Vec::new()))
         }),
         69 => each(versions, |version| ConsumerGroupDescribeRequest::default().with_group_ids(vec![group(version), group(0)])),
         71 => each(versions, |_| GetTelemetrySubscriptionsRequest::default()),
@@ -311,8 +311,8 @@ fn fetch(version: i16) -> FetchRequest {
     } else {
         (wanted.with_topic(topic("t")), forgotten.with_topic(topic("t")))
     };
-    let asked = FetchRequest::default().with_max_wait_ms(10).with_min_bytes(1).with_max_bytes(10_000).with_topics(vec![wanted]);
-    if version >= 7 { asked.with_session_epoch(-1).with_forgotten_topics_data(vec![forgotten]) } else { asked }
+    let request = FetchRequest::default().with_max_wait_ms(10).with_min_bytes(1).with_max_bytes(10_000).with_topics(vec![wanted]);
+    if version >= 7 { request.with_session_epoch(-1).with_forgotten_topics_data(vec![forgotten]) } else { request }
 }
 
 fn list_offsets(_: i16) -> ListOffsetsRequest {
@@ -329,8 +329,8 @@ fn offset_for_leader_epoch(_: i16) -> OffsetForLeaderEpochRequest {
 
 fn metadata(version: i16) -> MetadataRequest {
     let one = |name| md::MetadataRequestTopic::default().with_name(Some(topic(name)));
-    let asked = MetadataRequest::default().with_topics(Some(vec![one("t"), one("unknown")]));
-    if version >= 4 { asked.with_allow_auto_topic_creation(false) } else { asked }
+    let request = MetadataRequest::default().with_topics(Some(vec![one("t"), one("unknown")]));
+    if version >= 4 { request.with_allow_auto_topic_creation(false) } else { request }
 }
 
 fn offset_commit(version: i16) -> OffsetCommitRequest {
@@ -357,19 +357,19 @@ fn offset_delete(version: i16) -> OffsetDeleteRequest {
 
 fn join_group(version: i16) -> JoinGroupRequest {
     let protocols = vec![jg::JoinGroupRequestProtocol::default().with_name(text("range")).with_metadata(Bytes::from_static(&[0, 1, 0, 0]))];
-    let asked = JoinGroupRequest::default()
+    let request = JoinGroupRequest::default()
         .with_group_id(GroupId(text(&format!("joined-{version}"))))
         .with_session_timeout_ms(1_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(protocols);
-    if version >= 1 { asked.with_rebalance_timeout_ms(1_000) } else { asked }
+    if version >= 1 { request.with_rebalance_timeout_ms(1_000) } else { request }
 }
 
 fn sync_group(version: i16) -> SyncGroupRequest {
     let one = sg::SyncGroupRequestAssignment::default().with_member_id(text("m")).with_assignment(Bytes::from_static(b"part"));
-    let asked =
+    let request =
         SyncGroupRequest::default().with_group_id(group(version)).with_member_id(text("m")).with_assignments(vec![one.clone(), one]);
-    if version >= 5 { asked.with_protocol_type(Some(text("consumer"))).with_protocol_name(Some(text("range"))) } else { asked }
+    if version >= 5 { request.with_protocol_type(Some(text("consumer"))).with_protocol_name(Some(text("range"))) } else { request }
 }
 
 fn create_topics(version: i16) -> CreateTopicsRequest {

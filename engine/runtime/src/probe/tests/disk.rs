@@ -1,4 +1,4 @@
-use super::super::disk::{self, Device, Mount, Refused};
+use super::super::disk::{self, Device, Mount, StepError};
 use super::*;
 
 const MOUNTS: &str = "\
@@ -67,15 +67,15 @@ fn a_disk_and_its_partition_are_read_from_sys() {
 
 #[test]
 fn free_space_is_classified() {
-    let judge = |free| disk::room(Ok(Space { free, total: 1 << 40 })).status;
+    let judge = |free| disk::free_space(Ok(Space { free, total: 1 << 40 })).status;
     assert_eq!((judge(1 << 20), judge(1 << 30), judge(1 << 39)), (Status::Fail, Status::Warn, Status::Ok));
-    assert_eq!(disk::room(Err(io::Error::from_raw_os_error(libc::EACCES))).status, Status::Warn);
+    assert_eq!(disk::free_space(Err(io::Error::from_raw_os_error(libc::EACCES))).status, Status::Warn);
 }
 
 #[test]
 fn io_failure_advice_matches_the_error() {
     let refused = |doing, errno| {
-        let checks = disk::syncs(Err(Refused { doing, error: io::Error::from_raw_os_error(errno) }), Path::new("/srv"));
+        let checks = disk::syncs(Err(StepError { doing, error: io::Error::from_raw_os_error(errno) }), Path::new("/srv"));
         assert_eq!((checks.len(), checks[0].status), (1, Status::Fail));
         advice(&checks[0]).to_owned()
     };

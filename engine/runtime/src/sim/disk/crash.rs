@@ -1,7 +1,7 @@
 //! Disk state after a power failure, a process exit or a failed sync.
 
 use super::{Change, Dirty, Disk, FileNode, Ino, Inode, NameChange, ROOT, SECTOR, pieces};
-use crate::sim::dice::Dice;
+use crate::sim::rng::SimRng;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io, mem,
@@ -10,7 +10,7 @@ use std::{
 
 /// Outcome of an unsynced write in a crash. Often all or nothing, because independent choices per sector would almost never keep a whole write.
 #[derive(Clone, Copy)]
-enum Fate {
+enum WriteOutcome {
     Kept,
     Dropped,
     /// The pieces before this one are kept.
@@ -19,12 +19,12 @@ enum Fate {
     Mixed(f64),
 }
 
-impl Fate {
-    fn draw(pieces: u64, dice: &mut Dice) -> Self {
-        match dice.below(8) {
+impl WriteOutcome {
+    fn draw(pieces: u64, rng: &mut SimRng) -> Self {
+        match rng.below(8) {
             0 | 1 => Self::Kept,
             2 | 3 => Self::Dropped,
-            4 => Self::Prefix(dice.below(pieces.max(1))),
+            4 => Self::Prefix(rng.below(pieces.max(1))),
             5 => Self::Mixed(0.1),
             6 => Self::Mixed(0.5),
             _ => Self::Mixed(0.9),
@@ -34,13 +34,13 @@ impl Fate {
 
 impl Disk {
     /// Simulates a power failure: unsynced changes are kept, lost or torn per sector, then the plan's corruption is injected.
-    pub(in crate::sim) fn crash(&mut self, dice: &mut Dice) {
-        self.mount_anew(dice);
-        self.rot(dice);
+    pub(in crate::sim) fn crash(&mut self, rng: &mut SimRng) {
+        self.remount(rng);
+        self.inject_corruption(rng);
     }
 
     /// Resolves unsynced changes as in a power failure and makes the disk writable again.
-    fn mount_anew(&mut self, dice: &mut Dice) {
+    fn remount(&mut self, rng: &mut SimRng) {
         self.read_only = false;
         for write in mem::take(&mut self.unfinished).into_values() {
             let change = Change::Write { position: write.position, data: write.data };
@@ -52,31 +52,31 @@ impl Disk {
         for inode in self.inodes.values_mut() {
             if let Inode::File(file) = inode {
                 for growth in mem::take(&mut file.growths) {
-                    if growth.from < file.stable.len() && dice.coin() {
-                        dice.count("synced_length_lost");
+                    if growth.from < file.stable.len() && rng.coin() {
+                        rng.count("synced_length_lost");
                         file.stable.truncate(growth.from);
                     }
                 }
                 let dirty = mem::take(&mut file.dirty);
-                settle(file, dirty, dice);
+                resolve_unsynced(file, dirty, rng);
                 file.visible = file.stable.clone();
                 file.handles = 0;
             }
         }
-        self.settle_names(dice);
+        self.resolve_unsynced_names(rng);
         self.forget_unreachable();
     }
 
     /// Simulates a process exit: written data stays visible and unsynced. A read-only file system is remounted.
-    pub(in crate::sim) fn exit(&mut self, dice: &mut Dice) {
+    pub(in crate::sim) fn exit(&mut self, rng: &mut SimRng) {
         if self.read_only {
-            return self.mount_anew(dice);
+            return self.remount(rng);
         }
         for write in mem::take(&mut self.unfinished).into_values() {
-            let kept: Vec<_> = match dice.below(3) {
+            let kept: Vec<_> = match rng.below(3) {
                 0 => Vec::new(),
                 1 => vec![(write.position, write.data)],
-                _ => pieces(write.position, &write.data).filter(|_| dice.coin()).collect(),
+                _ => pieces(write.position, &write.data).filter(|_| rng.coin()).collect(),
             };
             for (at, piece) in kept {
                 self.write(write.ino, at, piece).expect("a file with a write under way exists");
@@ -90,27 +90,27 @@ impl Disk {
     }
 
     /// Simulates a failed sync: the covered changes are lost half of the time, and otherwise treated as in a power failure.
-    pub(super) fn drop_dirty(&mut self, ino: Ino, mark: u64, dice: &mut Dice) -> io::Result<()> {
+    pub(super) fn drop_dirty(&mut self, ino: Ino, mark: u64, rng: &mut SimRng) -> io::Result<()> {
         let file = self.file_mut(ino)?;
-        let (doomed, later) = mem::take(&mut file.dirty).into_iter().partition(|dirty| dirty.seq < mark);
-        if dice.coin() {
-            settle(file, doomed, dice);
+        let (covered, later) = mem::take(&mut file.dirty).into_iter().partition(|dirty| dirty.seq < mark);
+        if rng.coin() {
+            resolve_unsynced(file, covered, rng);
         }
         file.dirty = later;
         file.rebuild_visible();
         Ok(())
     }
 
-    fn settle_names(&mut self, dice: &mut Dice) {
+    fn resolve_unsynced_names(&mut self, rng: &mut SimRng) {
         let mut kept: BTreeSet<u64> = BTreeSet::new();
         let changes = mem::take(&mut self.names);
         for change in &changes {
             let possible = change.only_after.is_none_or(|link| kept.contains(&link) || !pending(&changes, link));
-            if possible && dice.coin() {
+            if possible && rng.coin() {
                 kept.insert(change.seq);
                 self.apply_stable(change);
             } else {
-                dice.count(if change.only_after.is_some() && possible { "both_names_kept" } else { "name_change_lost" });
+                rng.count(if change.only_after.is_some() && possible { "both_names_kept" } else { "name_change_lost" });
             }
         }
         for inode in self.inodes.values_mut() {
@@ -129,8 +129,8 @@ impl Disk {
         self.bad.retain(|(ino, _)| reachable.contains(ino));
     }
 
-    fn rot(&mut self, dice: &mut Dice) {
-        let (bit_rot, lost_name) = (dice.plan.bit_rot, dice.plan.lost_name);
+    fn inject_corruption(&mut self, rng: &mut SimRng) {
+        let (bit_rot, lost_name) = (rng.plan.bit_rot, rng.plan.lost_name);
         let files: Vec<(Ino, u64)> = self
             .inodes
             .iter()
@@ -139,40 +139,40 @@ impl Disk {
                 _ => None,
             })
             .collect();
-        if !files.is_empty() && dice.fault("bit_rot", bit_rot) {
-            let (ino, len) = files[dice.index(files.len())];
-            let position = dice.below(len);
-            let mask = 1 << dice.below(8);
+        if !files.is_empty() && rng.fault("bit_rot", bit_rot) {
+            let (ino, len) = files[rng.index(files.len())];
+            let position = rng.below(len);
+            let mask = 1 << rng.below(8);
             self.flip_inode(ino, position, mask).expect("a byte of a file that was just found");
         }
-        if dice.chance(lost_name) {
+        if rng.chance(lost_name) {
             let names = self.files();
             if !names.is_empty() {
-                let (path, _) = &names[dice.index(names.len())];
-                self.lose_name(path, dice).expect("a name that was just found");
+                let (path, _) = &names[rng.index(names.len())];
+                self.lose_name(path, rng).expect("a name that was just found");
             }
         }
     }
 
     /// A synced name vanishes, as after a repair of the file system.
-    pub(in crate::sim) fn lose_name(&mut self, path: &Path, dice: &mut Dice) -> io::Result<()> {
+    pub(in crate::sim) fn lose_name(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<()> {
         self.remove(path)?;
         let change = self.names.pop().expect("remove has pushed one");
         self.apply_stable(&change);
         self.names.retain(|older| older.dir != change.dir || older.name != change.name);
-        dice.count("lost_name");
+        rng.count("lost_name");
         Ok(())
     }
 
     /// Replaces all files with the given synced contents, to simulate a wiped disk, a swapped disk or an old image.
-    pub(in crate::sim) fn restore(&mut self, files: &BTreeMap<PathBuf, super::image::Image>, dice: &mut Dice) {
+    pub(in crate::sim) fn restore(&mut self, files: &BTreeMap<PathBuf, super::image::Image>, rng: &mut SimRng) {
         let (quota, slowness) = (self.quota, self.slowness);
         *self = Self { quota: None, slowness, ..Self::new() };
         for (path, image) in files {
             if let Some(dir) = path.parent() {
-                self.create_dir_all(dir, dice).expect("paths of a snapshot are files below directories");
+                self.create_dir_all(dir, rng).expect("paths of a snapshot are files below directories");
             }
-            let ino = self.create(path, dice).expect("there is no quota");
+            let ino = self.create(path, rng).expect("there is no quota");
             let file = self.file_mut(ino).expect("a file that was just created");
             file.stable = image.clone();
             file.visible = image.clone();
@@ -191,43 +191,43 @@ fn pending(changes: &[NameChange], seq: u64) -> bool {
 }
 
 /// Decides which unsynced changes of a file survive and applies them to its stable image.
-fn settle(file: &mut FileNode, mut dirty: Vec<Dirty>, dice: &mut Dice) {
-    dice.shuffle(&mut dirty);
+fn resolve_unsynced(file: &mut FileNode, mut dirty: Vec<Dirty>, rng: &mut SimRng) {
+    rng.shuffle(&mut dirty);
     for one in dirty {
         match one.change {
-            Change::Write { position, data } => settle_write(file, position, &data, dice),
-            Change::Truncate { len } if dice.coin() => file.stable.truncate(len),
-            Change::Truncate { .. } => dice.count("length_lost"),
+            Change::Write { position, data } => resolve_unsynced_write(file, position, &data, rng),
+            Change::Truncate { len } if rng.coin() => file.stable.truncate(len),
+            Change::Truncate { .. } => rng.count("length_lost"),
         }
     }
     file.stable.clip();
 }
 
-fn settle_write(file: &mut FileNode, position: u64, data: &bytes::Bytes, dice: &mut Dice) {
+fn resolve_unsynced_write(file: &mut FileNode, position: u64, data: &bytes::Bytes, rng: &mut SimRng) {
     let end = position + data.len() as u64;
-    let fate = Fate::draw(data.len() as u64 / SECTOR, dice);
-    let grows = match fate {
-        Fate::Kept => true,
-        _ => dice.coin(),
+    let outcome = WriteOutcome::draw(data.len() as u64 / SECTOR, rng);
+    let grows = match outcome {
+        WriteOutcome::Kept => true,
+        _ => rng.coin(),
     };
-    match fate {
-        Fate::Kept => {
-            dice.count("unsynced_write_kept");
+    match outcome {
+        WriteOutcome::Kept => {
+            rng.count("unsynced_write_kept");
             file.stable.put(position, data);
         }
-        Fate::Dropped => dice.count("unsynced_write_lost"),
-        Fate::Prefix(n) => {
-            dice.count("unsynced_write_cut");
+        WriteOutcome::Dropped => rng.count("unsynced_write_lost"),
+        WriteOutcome::Prefix(n) => {
+            rng.count("unsynced_write_cut");
             file.stable.put(position, &data.slice(..(n * SECTOR) as usize));
         }
-        Fate::Mixed(p) => {
-            dice.count("unsynced_write_mixed");
+        WriteOutcome::Mixed(p) => {
+            rng.count("unsynced_write_mixed");
             for (at, piece) in pieces(position, data) {
-                if dice.below(16) == 0 {
-                    dice.count("sector_torn");
-                    let whole = dice.index(piece.len());
+                if rng.below(16) == 0 {
+                    rng.count("sector_torn");
+                    let whole = rng.index(piece.len());
                     file.stable.put(at, &piece.slice(..whole));
-                } else if dice.chance(p) {
+                } else if rng.chance(p) {
                     file.stable.put(at, &piece);
                 }
             }
@@ -237,7 +237,7 @@ fn settle_write(file: &mut FileNode, position: u64, data: &bytes::Bytes, dice: &
         if grows {
             file.stable.set_len(end);
         } else {
-            dice.count("length_lost");
+            rng.count("length_lost");
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) mod image;
 mod names;
 
 use super::{
-    dice::Dice,
+    rng::SimRng,
     faults::{DiskFault, DiskOp},
 };
 use crate::limits::BLOCK_BYTES;
@@ -54,7 +54,7 @@ pub(super) struct Disk {
     /// Sectors that return EIO until they are rewritten.
     bad: BTreeSet<(Ino, u64)>,
     /// Pending injected faults, each with the path substring that it applies to.
-    wanted: Vec<(String, DiskFault)>,
+    injected: Vec<(String, DiskFault)>,
     quota: Option<u64>,
     /// Whether the file system has aborted its journal and is read-only until remounted.
     read_only: bool,
@@ -166,7 +166,7 @@ impl Disk {
             next_seq: 0,
             unfinished: BTreeMap::new(),
             bad: BTreeSet::new(),
-            wanted: Vec::new(),
+            injected: Vec::new(),
             quota: None,
             read_only: false,
             slowness: 1,
@@ -205,26 +205,26 @@ impl Disk {
     }
 
     /// Completes a read and returns its data.
-    pub(super) fn read(&mut self, path: &Path, ino: Ino, position: u64, len: usize, dice: &mut Dice) -> io::Result<Vec<u8>> {
+    pub(super) fn read(&mut self, path: &Path, ino: Ino, position: u64, len: usize, rng: &mut SimRng) -> io::Result<Vec<u8>> {
         let mut out = self.file(ino)?.visible.read(position, len);
         self.read_bytes += out.len() as u64;
         if out.is_empty() {
             return Ok(out);
         }
-        let wanted = self.take_wanted(path, DiskOp::Read, |fault| matches!(fault, DiskFault::ReadError)).is_some();
-        if wanted || dice.chance(dice.plan.read_error) {
-            dice.count("read_error");
-            let sector = position / SECTOR + dice.below((out.len() as u64).div_ceil(SECTOR));
+        let injected = self.take_injected(path, DiskOp::Read, |fault| matches!(fault, DiskFault::ReadError)).is_some();
+        if injected || rng.chance(rng.plan.read_error) {
+            rng.count("read_error");
+            let sector = position / SECTOR + rng.below((out.len() as u64).div_ceil(SECTOR));
             self.bad.insert((ino, sector));
         }
         let end = (position + out.len() as u64).div_ceil(SECTOR);
         if self.bad.range((ino, position / SECTOR)..(ino, end)).next().is_some() {
-            dice.count("read_of_bad_sector");
+            rng.count("read_of_bad_sector");
             return Err(eio());
         }
         // Any subset of the sectors of an in-flight write may be visible.
         for write in self.unfinished.values().filter(|write| write.ino == ino) {
-            overlay_some(&mut out, position, write, dice);
+            overlay_some(&mut out, position, write, rng);
         }
         Ok(out)
     }
@@ -242,46 +242,46 @@ impl Disk {
     }
 
     /// Completes a write, possibly with a fault.
-    pub(super) fn finish_write(&mut self, path: &Path, id: u64, dice: &mut Dice) -> io::Result<()> {
+    pub(super) fn finish_write(&mut self, path: &Path, id: u64, rng: &mut SimRng) -> io::Result<()> {
         let Some(Unfinished { ino, mut position, data }) = self.unfinished.remove(&id) else {
             return Err(io::ErrorKind::NotFound.into());
         };
         self.refuse_if_read_only()?;
-        let wanted = self.take_wanted(path, DiskOp::Write, |fault| !matches!(fault, DiskFault::Stall(_)));
+        let injected = self.take_injected(path, DiskOp::Write, |fault| !matches!(fault, DiskFault::Stall(_)));
         let needed = self.file(ino)?.visible.would_allocate(position, data.len());
-        if wanted == Some(DiskFault::NoSpace) || needed > self.free() {
-            dice.count("no_space");
-            self.write_what_fits(ino, position, &data, dice)?;
+        if injected == Some(DiskFault::NoSpace) || needed > self.free() {
+            rng.count("no_space");
+            self.write_what_fits(ino, position, &data, rng)?;
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if wanted == Some(DiskFault::WriteError) || dice.chance(dice.plan.write_error) {
-            dice.count("write_error");
+        if injected == Some(DiskFault::WriteError) || rng.chance(rng.plan.write_error) {
+            rng.count("write_error");
             for (at, piece) in pieces(position, &data) {
-                if dice.coin() {
+                if rng.coin() {
                     self.write(ino, at, piece)?;
                 }
             }
             return Err(eio());
         }
-        let blocks = match wanted {
+        let blocks = match injected {
             Some(DiskFault::Misdirected { blocks }) => blocks,
-            _ if dice.chance(dice.plan.misdirected_write) => 4 - dice.below(8) as i64,
+            _ if rng.chance(rng.plan.misdirected_write) => 4 - rng.below(8) as i64,
             _ => 0,
         };
         let target = position.saturating_add_signed(blocks * BLOCK_BYTES as i64);
         if target != position {
-            dice.count("misdirected_write");
+            rng.count("misdirected_write");
             position = target;
         }
         self.write(ino, position, data)
     }
 
     /// A full disk may take the first blocks of a write before it refuses.
-    fn write_what_fits(&mut self, ino: Ino, position: u64, data: &Bytes, dice: &mut Dice) -> io::Result<()> {
+    fn write_what_fits(&mut self, ino: Ino, position: u64, data: &Bytes, rng: &mut SimRng) -> io::Result<()> {
         let (visible, free) = (&self.file(ino)?.visible, self.free());
         let fits = |blocks: &u64| visible.would_allocate(position, *blocks as usize * BLOCK_BYTES) <= free;
         let most = (0..data.len().div_ceil(BLOCK_BYTES) as u64).take_while(fits).last().unwrap_or(0);
-        let len = dice.within(0..=most) as usize * BLOCK_BYTES;
+        let len = rng.within(0..=most) as usize * BLOCK_BYTES;
         if len > 0 { self.write(ino, position, data.slice(..len)) } else { Ok(()) }
     }
 
@@ -308,12 +308,12 @@ impl Disk {
     }
 
     /// Ends a sync that began at `mark`.
-    pub(super) fn sync(&mut self, path: &Path, ino: Ino, mark: u64, dice: &mut Dice) -> io::Result<()> {
+    pub(super) fn sync(&mut self, path: &Path, ino: Ino, mark: u64, rng: &mut SimRng) -> io::Result<()> {
         self.refuse_if_read_only()?;
-        let wanted = self.take_wanted(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError)).is_some();
-        if wanted || dice.chance(dice.plan.sync_error) {
-            dice.count("sync_error");
-            self.drop_dirty(ino, mark, dice)?;
+        let injected = self.take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError)).is_some();
+        if injected || rng.chance(rng.plan.sync_error) {
+            rng.count("sync_error");
+            self.drop_dirty(ino, mark, rng)?;
             return Err(eio());
         }
         self.file_mut(ino)?.stabilise(mark);
@@ -321,9 +321,9 @@ impl Disk {
     }
 
     /// Completes a synced write that began before `mark`. As on ext4 before Linux 6.7, a new file length is not yet durable.
-    pub(super) fn sync_write(&mut self, path: &Path, ino: Ino, mark: u64, dice: &mut Dice) -> io::Result<()> {
+    pub(super) fn sync_write(&mut self, path: &Path, ino: Ino, mark: u64, rng: &mut SimRng) -> io::Result<()> {
         let (from, growths) = (self.file(ino)?.stable.len(), self.file(ino)?.growths.clone());
-        self.sync(path, ino, mark, dice)?;
+        self.sync(path, ino, mark, rng)?;
         let seq = self.seq();
         let file = self.file_mut(ino)?;
         file.growths = growths;
@@ -338,34 +338,34 @@ impl Disk {
     }
 
     /// Returns the extra latency of an operation due to an injected or planned stall.
-    pub(super) fn stall(&mut self, path: &Path, op: DiskOp, dice: &mut Dice) -> Duration {
-        if let Some(DiskFault::Stall(by)) = self.take_wanted(path, op, |fault| matches!(fault, DiskFault::Stall(_))) {
-            dice.count("disk_stall");
+    pub(super) fn stall(&mut self, path: &Path, op: DiskOp, rng: &mut SimRng) -> Duration {
+        if let Some(DiskFault::Stall(by)) = self.take_injected(path, op, |fault| matches!(fault, DiskFault::Stall(_))) {
+            rng.count("disk_stall");
             return by;
         }
-        if dice.fault("disk_stall", dice.plan.disk_stall) {
-            return Duration::from_micros(dice.skewed(1_000..=10_000_000));
+        if rng.fault("disk_stall", rng.plan.disk_stall) {
+            return Duration::from_micros(rng.skewed(1_000..=10_000_000));
         }
         Duration::ZERO
     }
 
     /// Injects `fault` into the next matching operation on a path that contains `piece`.
-    pub(super) fn want(&mut self, piece: &str, fault: DiskFault) {
-        self.wanted.push((piece.to_owned(), fault));
+    pub(super) fn inject(&mut self, piece: &str, fault: DiskFault) {
+        self.injected.push((piece.to_owned(), fault));
     }
 
-    pub(super) fn calm(&mut self) {
-        self.wanted.clear();
+    pub(super) fn clear_faults(&mut self) {
+        self.injected.clear();
         self.slowness = 1;
     }
 
-    fn take_wanted(&mut self, path: &Path, op: DiskOp, kind: impl Fn(&DiskFault) -> bool) -> Option<DiskFault> {
-        if self.wanted.is_empty() {
+    fn take_injected(&mut self, path: &Path, op: DiskOp, kind: impl Fn(&DiskFault) -> bool) -> Option<DiskFault> {
+        if self.injected.is_empty() {
             return None;
         }
         let path = path.to_string_lossy();
-        let found = self.wanted.iter().position(|(piece, fault)| path.contains(piece) && fault.fits(op) && kind(fault))?;
-        Some(self.wanted.remove(found).1)
+        let found = self.injected.iter().position(|(piece, fault)| path.contains(piece) && fault.fits(op) && kind(fault))?;
+        Some(self.injected.remove(found).1)
     }
 
     pub(super) fn set_quota(&mut self, bytes: Option<u64>) {
@@ -433,7 +433,7 @@ impl Disk {
     }
 
     /// Makes the sector at `position` return EIO until it is rewritten.
-    pub(super) fn spoil(&mut self, path: &Path, position: u64) -> io::Result<()> {
+    pub(super) fn mark_bad_sector(&mut self, path: &Path, position: u64) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.bad.insert((ino, position / SECTOR));
         Ok(())
@@ -471,12 +471,12 @@ fn pieces(position: u64, data: &Bytes) -> impl Iterator<Item = (u64, Bytes)> {
 }
 
 /// Copies random sectors of an in-flight write into a read's result.
-fn overlay_some(out: &mut [u8], position: u64, write: &Unfinished, dice: &mut Dice) {
+fn overlay_some(out: &mut [u8], position: u64, write: &Unfinished, rng: &mut SimRng) {
     let out_end = position + out.len() as u64;
     // No sector, all sectors, or each with probability 1/2.
-    let p = [0.0, 1.0, 0.5][dice.index(3)];
+    let p = [0.0, 1.0, 0.5][rng.index(3)];
     for (at, piece) in pieces(write.position, &write.data) {
-        if at >= position && at + piece.len() as u64 <= out_end && dice.chance(p) {
+        if at >= position && at + piece.len() as u64 <= out_end && rng.chance(p) {
             let from = (at - position) as usize;
             out[from..from + piece.len()].copy_from_slice(&piece);
         }

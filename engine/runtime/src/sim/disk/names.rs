@@ -4,7 +4,7 @@ use super::{Dir, Disk, FileNode, Ino, Inode, NameChange, ROOT, eio};
 use crate::{
     limits::BLOCK_BYTES,
     sim::{
-        dice::Dice,
+        rng::SimRng,
         faults::{DiskFault, DiskOp},
     },
 };
@@ -73,24 +73,24 @@ impl Disk {
     }
 
     /// A new empty file, or the existing one emptied.
-    pub(in crate::sim) fn create(&mut self, path: &Path, dice: &mut Dice) -> io::Result<Ino> {
+    pub(in crate::sim) fn create(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<Ino> {
         let (dir, name) = self.entry(path)?;
         if let Some(ino) = self.dir(dir)?.visible.get(name).copied() {
             self.truncate(ino, 0)?;
             return Ok(ino);
         }
         self.refuse_if_read_only()?;
-        self.room_for_a_name(dice)?;
+        self.check_space_for_entry(rng)?;
         let ino = self.new_inode(Inode::File(FileNode::default()));
         self.change(dir, name, Some(ino), None)?;
         Ok(ino)
     }
 
-    fn room_for_a_name(&self, dice: &mut Dice) -> io::Result<()> {
+    fn check_space_for_entry(&self, rng: &mut SimRng) -> io::Result<()> {
         if self.free() >= BLOCK_BYTES as u64 {
             return Ok(());
         }
-        dice.count("no_space");
+        rng.count("no_space");
         Err(io::ErrorKind::StorageFull.into())
     }
 
@@ -126,14 +126,14 @@ impl Disk {
         Ok(dirs.map(|dir| dir.visible.values().filter(|named| **named == ino).count() as u64).sum())
     }
 
-    pub(in crate::sim) fn create_dir_all(&mut self, path: &Path, dice: &mut Dice) -> io::Result<()> {
+    pub(in crate::sim) fn create_dir_all(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<()> {
         let mut at = ROOT;
         for part in parts(path)? {
             at = match self.dir(at)?.visible.get(part).copied() {
                 Some(next) => next,
                 None => {
                     self.refuse_if_read_only()?;
-                    self.room_for_a_name(dice)?;
+                    self.check_space_for_entry(rng)?;
                     let next = self.new_inode(Inode::Dir(Dir::default()));
                     self.change(at, part, Some(next), None)?;
                     next
@@ -158,21 +158,21 @@ impl Disk {
     }
 
     /// Ends a sync of a directory that began at `mark`.
-    pub(in crate::sim) fn sync_dir(&mut self, path: &Path, mark: u64, dice: &mut Dice) -> io::Result<()> {
+    pub(in crate::sim) fn sync_dir(&mut self, path: &Path, mark: u64, rng: &mut SimRng) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.dir(ino)?;
         self.refuse_if_read_only()?;
-        if self.take_wanted(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::NamesGivenUp)).is_some() {
-            dice.count("sync_error");
+        if self.take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::DirChangesDropped)).is_some() {
+            rng.count("sync_error");
             let lost = self.names.iter_mut().filter(|change| change.dir == ino && change.seq < mark);
             lost.for_each(|change| change.dropped = true);
             return Err(eio());
         }
-        let wanted = self.take_wanted(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError)).is_some();
-        if wanted || dice.chance(dice.plan.sync_error) {
-            dice.count("sync_error");
-            if dice.coin() {
-                dice.count("file_system_read_only");
+        let injected = self.take_injected(path, DiskOp::Sync, |fault| matches!(fault, DiskFault::SyncError)).is_some();
+        if injected || rng.chance(rng.plan.sync_error) {
+            rng.count("sync_error");
+            if rng.coin() {
+                rng.count("file_system_read_only");
                 self.read_only = true;
             }
             return Err(eio());

@@ -9,7 +9,7 @@ mod stream;
 pub(super) use stream::latency;
 
 use super::{
-    dice::Dice,
+    rng::SimRng,
     world::{State, World},
 };
 use crate::{CoreId, Nanos, NodeId};
@@ -42,7 +42,7 @@ pub(super) type Side = usize;
 #[derive(Debug)]
 struct End {
     node: NodeId,
-    life: u64,
+    incarnation: u64,
     addr: SocketAddr,
     /// The process holds the socket.
     open: bool,
@@ -75,7 +75,7 @@ enum Item {
 #[derive(Debug)]
 struct ListenState {
     node: NodeId,
-    life: u64,
+    incarnation: u64,
     core: CoreId,
     addr: SocketAddr,
     backlog: VecDeque<u64>,
@@ -112,15 +112,15 @@ pub(super) fn ip_of(node: NodeId) -> Ipv4Addr {
 }
 
 impl End {
-    fn new(node: NodeId, life: u64, addr: SocketAddr, dice: &mut Dice) -> Self {
-        let piece_max = match dice.below(4) {
-            0 => dice.within(1..=64),
+    fn new(node: NodeId, incarnation: u64, addr: SocketAddr, rng: &mut SimRng) -> Self {
+        let piece_max = match rng.below(4) {
+            0 => rng.within(1..=64),
             1 => 1460,
-            _ => dice.within(4096..=65_536),
+            _ => rng.within(4096..=65_536),
         };
         Self {
             node,
-            life,
+            incarnation,
             addr,
             open: true,
             shut: false,
@@ -131,7 +131,7 @@ impl End {
             pumping: false,
             blocked_since: None,
             unread: 0,
-            window: dice.skewed(4096..=262_144) as usize,
+            window: rng.skewed(4096..=262_144) as usize,
             piece_max: piece_max as usize,
             receiver: None,
             sender: None,
@@ -170,7 +170,7 @@ impl Net {
 
     // Listening.
 
-    pub(super) fn listen(&mut self, id: u64, (node, core, life): (NodeId, CoreId, u64), mut at: SocketAddr) -> io::Result<SocketAddr> {
+    pub(super) fn listen(&mut self, id: u64, (node, core, incarnation): (NodeId, CoreId, u64), mut at: SocketAddr) -> io::Result<SocketAddr> {
         let ours = at.ip().is_unspecified() || at.ip().is_loopback() || at.ip() == IpAddr::V4(ip_of(node));
         if !ours || at.is_ipv6() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
@@ -178,7 +178,7 @@ impl Net {
         if at.port() == 0 {
             at.set_port(self.port(node));
         }
-        let state = ListenState { node, life, core, addr: at, backlog: VecDeque::new(), acceptors: Vec::new() };
+        let state = ListenState { node, incarnation, core, addr: at, backlog: VecDeque::new(), acceptors: Vec::new() };
         self.listeners.insert(id, state);
         Ok(at)
     }
@@ -203,20 +203,20 @@ impl Net {
     }
 
     /// A request to connect arrives.
-    pub(super) fn syn(&mut self, world: &World, (node, life): (NodeId, u64), to: SocketAddr) -> Syn {
+    pub(super) fn syn(&mut self, world: &World, (node, incarnation): (NodeId, u64), to: SocketAddr) -> Syn {
         let Some(target) = Self::node_at(node, to.ip()) else { return Syn::Lost };
         if self.is_blocked(world, node, target) || self.is_blocked(world, target, node) {
             return Syn::Lost;
         }
-        let (target_life, up, powered) = match world.nodes.borrow().get(&target) {
-            Some(node) => (node.life, node.runs(), node.state != State::Off),
+        let (target_incarnation, up, powered) = match world.nodes.borrow().get(&target) {
+            Some(node) => (node.incarnation, node.runs(), node.state != State::Off),
             None => (0, false, false),
         };
         if !powered {
             return Syn::Lost;
         }
         let fits = |listener: &&mut ListenState| {
-            let ours = (listener.node, listener.life, listener.addr.port()) == (target, target_life, to.port());
+            let ours = (listener.node, listener.incarnation, listener.addr.port()) == (target, target_incarnation, to.port());
             ours && (listener.addr.ip().is_unspecified() || listener.addr.ip() == to.ip())
         };
         let mut listening: Vec<&mut ListenState> = self.listeners.values_mut().filter(fits).collect();
@@ -227,11 +227,11 @@ impl Net {
         if !up || listening.is_empty() {
             return Syn::Refused;
         }
-        let mut dice = world.dice.borrow_mut();
-        let chosen = dice.index(listening.len());
+        let mut rng = world.rng.borrow_mut();
+        let chosen = rng.index(listening.len());
         let listener = &mut listening[chosen];
         if listener.backlog.len() >= BACKLOG_MAX {
-            dice.count("backlog_full");
+            rng.count("backlog_full");
             return Syn::Lost;
         }
         let id = world.id();
@@ -240,8 +240,8 @@ impl Net {
         let core = listener.core;
         let ip = if to.ip().is_loopback() { to.ip() } else { IpAddr::V4(ip_of(node)) };
         let from = SocketAddr::new(ip, self.port(node));
-        let ends = [End::new(node, life, from, &mut dice), End::new(target, target_life, to, &mut dice)];
-        drop(dice);
+        let ends = [End::new(node, incarnation, from, &mut rng), End::new(target, target_incarnation, to, &mut rng)];
+        drop(rng);
         self.conns.insert(id, ends);
         world.trace(b'n', [node.0, target.0, u64::from(core.0)]);
         Syn::Connected(id)
@@ -297,10 +297,10 @@ impl Net {
     // Nodes.
 
     /// Handles a power failure: a suffix of the node's in-flight data may be lost, and no FIN or RST is sent.
-    pub(super) fn node_lost_power(&mut self, node: NodeId, dice: &mut Dice) {
+    pub(super) fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng) {
         self.listeners.retain(|_, listener| listener.node != node);
         for end in self.conns.values_mut().flatten().filter(|end| end.node == node) {
-            let kept = dice.index(end.wire.len() + 1);
+            let kept = rng.index(end.wire.len() + 1);
             end.wire.truncate(kept);
             end.receiver = None;
             end.sender = None;
@@ -313,10 +313,10 @@ impl Net {
         for id in listeners {
             self.unlisten(world, id);
         }
-        let life = world.nodes.borrow().get(&node).map_or(0, |node| node.life);
+        let incarnation = world.nodes.borrow().get(&node).map_or(0, |node| node.incarnation);
         let mut ours: Vec<(u64, Side)> = Vec::new();
         for (conn, ends) in &self.conns {
-            let of_it = |side: &Side| (ends[*side].node, ends[*side].life) == (node, life);
+            let of_it = |side: &Side| (ends[*side].node, ends[*side].incarnation) == (node, incarnation);
             ours.extend([0, 1].into_iter().filter(of_it).map(|side| (*conn, side)));
         }
         for (conn, side) in ours {

@@ -4,7 +4,7 @@ use super::{End, Io, Item, Net, RETRANSMIT_NS, Side};
 use crate::{
     Nanos, NodeId,
     sim::{
-        dice::Dice,
+        rng::SimRng,
         world::{State, World},
     },
 };
@@ -19,8 +19,8 @@ use std::{
 const PIECES_MAX: usize = 32;
 
 /// Returns a random one-way latency between two nodes, in nanoseconds.
-pub(in crate::sim) fn latency(from: NodeId, to: NodeId, dice: &mut Dice) -> Nanos {
-    if from == to { dice.skewed(5_000..=100_000) } else { dice.skewed(30_000..=3_000_000) }
+pub(in crate::sim) fn latency(from: NodeId, to: NodeId, rng: &mut SimRng) -> Nanos {
+    if from == to { rng.skewed(5_000..=100_000) } else { rng.skewed(30_000..=3_000_000) }
 }
 
 impl Net {
@@ -36,18 +36,18 @@ impl Net {
         if end.shut {
             return Io::Broken(io::ErrorKind::BrokenPipe);
         }
-        let room = end.window.saturating_sub(end.unread);
-        if room == 0 && !bytes.is_empty() {
+        let window_free = end.window.saturating_sub(end.unread);
+        if window_free == 0 && !bytes.is_empty() {
             end.sender = Some(waker.clone());
             return Io::Wait;
         }
-        let taken = bytes.split_to(room.min(bytes.len()));
+        let taken = bytes.split_to(window_free.min(bytes.len()));
         let n = taken.len();
         end.unread += n;
         world.trace(b's', [conn, side as u64, u64::from(crc32fast::hash(&taken))]);
-        let pieces = cut(taken, end.piece_max, &mut world.dice.borrow_mut());
+        let pieces = cut(taken, end.piece_max, &mut world.rng.borrow_mut());
         for piece in pieces {
-            let delay = slowness * latency(node, peer, &mut world.dice.borrow_mut());
+            let delay = slowness * latency(node, peer, &mut world.rng.borrow_mut());
             put(world, conn, side, end, delay, Item::Data(piece));
         }
         self.perhaps_break(world, conn, node, peer);
@@ -55,11 +55,11 @@ impl Net {
     }
 
     fn perhaps_break(&mut self, world: &World, conn: u64, node: NodeId, peer: NodeId) {
-        let mut dice = world.dice.borrow_mut();
-        let (reset, clog) = (dice.plan.conn_reset, dice.plan.link_clog);
-        let reset = dice.fault("conn_reset", reset);
-        let clog = dice.fault("link_clog", clog).then(|| dice.skewed(1_000_000..=2_000_000_000));
-        drop(dice);
+        let mut rng = world.rng.borrow_mut();
+        let (reset, clog) = (rng.plan.conn_reset, rng.plan.link_clog);
+        let reset = rng.fault("conn_reset", reset);
+        let clog = rng.fault("link_clog", clog).then(|| rng.skewed(1_000_000..=2_000_000_000));
+        drop(rng);
         if reset {
             self.reset(world, conn);
         }
@@ -76,7 +76,7 @@ impl Net {
         while let Some(front) = end.inbox.front_mut() {
             let spare = into.capacity() - into.len();
             // A short read is always possible.
-            if spare == 0 || (n > 0 && world.dice.borrow_mut().below(4) == 0) {
+            if spare == 0 || (n > 0 && world.rng.borrow_mut().below(4) == 0) {
                 break;
             }
             let taken = front.split_to(spare.min(front.len()));
@@ -112,7 +112,7 @@ impl Net {
         end.shut = true;
         end.wake();
         if end.broken.is_none() {
-            let delay = latency(node, peer, &mut world.dice.borrow_mut());
+            let delay = latency(node, peer, &mut world.rng.borrow_mut());
             put(world, conn, side, end, delay, Item::Fin);
         }
     }
@@ -128,9 +128,9 @@ impl Net {
         end.open = false;
         (end.receiver, end.sender) = (None, None);
         let unread = !std::mem::take(&mut end.inbox).is_empty();
-        let goodbye = if unread { Some(Item::Reset) } else { (!end.shut).then_some(Item::Fin) };
-        if let Some(item) = goodbye.filter(|_| end.broken.is_none()) {
-            let delay = latency(node, peer, &mut world.dice.borrow_mut());
+        let closing = if unread { Some(Item::Reset) } else { (!end.shut).then_some(Item::Fin) };
+        if let Some(item) = closing.filter(|_| end.broken.is_none()) {
+            let delay = latency(node, peer, &mut world.rng.borrow_mut());
             put(world, conn, side, end, delay, item);
         }
         self.forget_if_over(world, conn);
@@ -140,7 +140,7 @@ impl Net {
     pub(in crate::sim) fn reset(&mut self, world: &World, conn: u64) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         for end in ends {
-            end.reset(&mut world.dice.borrow_mut());
+            end.reset(&mut world.rng.borrow_mut());
         }
         self.forget_if_over(world, conn);
     }
@@ -184,7 +184,7 @@ impl Net {
             let mut net = world.net.borrow_mut();
             let Some(ends) = net.conns.get_mut(&conn) else { return };
             if ends[side].blocked_since == Some(since) {
-                world.dice.borrow_mut().count("stream_timed_out");
+                world.rng.borrow_mut().count("stream_timed_out");
                 ends[side].break_with(io::ErrorKind::TimedOut);
                 net.forget_if_over(world, conn);
             }
@@ -194,7 +194,7 @@ impl Net {
     fn forget_if_over(&mut self, world: &World, conn: u64) {
         let Some(ends) = self.conns.get(&conn) else { return };
         let nodes = world.nodes.borrow();
-        let gone = |end: &End| !end.open || nodes.get(&end.node).is_none_or(|node| node.life != end.life);
+        let gone = |end: &End| !end.open || nodes.get(&end.node).is_none_or(|node| node.incarnation != end.incarnation);
         if ends.iter().all(|end| gone(end) && end.wire.is_empty()) {
             self.conns.remove(&conn);
         }
@@ -210,8 +210,8 @@ impl End {
         }
     }
 
-    fn reset(&mut self, dice: &mut Dice) {
-        if dice.coin() {
+    fn reset(&mut self, rng: &mut SimRng) {
+        if rng.coin() {
             self.inbox.clear();
         }
         self.break_with(io::ErrorKind::ConnectionReset);
@@ -221,10 +221,10 @@ impl End {
 /// Delivers an item sent from `side` to the other end.
 fn arrive(world: &World, ends: &mut [End; 2], side: Side, item: Item) {
     let to = &mut ends[1 - side];
-    let known = to.open && world.nodes.borrow().get(&to.node).is_some_and(|node| node.life == to.life);
+    let known = to.open && world.nodes.borrow().get(&to.node).is_some_and(|node| node.incarnation == to.incarnation);
     match item {
         Item::Data(_) if !known => {
-            world.dice.borrow_mut().count("reset_by_absent_peer");
+            world.rng.borrow_mut().count("reset_by_absent_peer");
             ends[side].break_with(io::ErrorKind::ConnectionReset);
         }
         Item::Fin | Item::Reset if !known => {}
@@ -237,7 +237,7 @@ fn arrive(world: &World, ends: &mut [End; 2], side: Side, item: Item) {
             to.ended = true;
             to.wake_receiver();
         }
-        Item::Reset => to.reset(&mut world.dice.borrow_mut()),
+        Item::Reset => to.reset(&mut world.rng.borrow_mut()),
     }
 }
 
@@ -267,15 +267,15 @@ pub(super) fn schedule(world: &World, conn: u64, side: Side, end: &mut End) {
 }
 
 /// Splits sent data into delivery chunks, possibly flipping bits.
-fn cut(mut bytes: Bytes, piece_max: usize, dice: &mut Dice) -> VecDeque<Bytes> {
+fn cut(mut bytes: Bytes, piece_max: usize, rng: &mut SimRng) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::new();
     while !bytes.is_empty() {
-        let n = if pieces.len() < PIECES_MAX { dice.within(1..=piece_max as u64) as usize } else { bytes.len() };
+        let n = if pieces.len() < PIECES_MAX { rng.within(1..=piece_max as u64) as usize } else { bytes.len() };
         let mut piece = bytes.split_to(n.min(bytes.len()));
-        let p = dice.plan.stream_bit_flip;
-        if dice.fault("stream_bit_flip", p) {
+        let p = rng.plan.stream_bit_flip;
+        if rng.fault("stream_bit_flip", p) {
             let mut flipped = piece.to_vec();
-            flipped[dice.index(piece.len())] ^= 1 << dice.below(8);
+            flipped[rng.index(piece.len())] ^= 1 << rng.below(8);
             piece = flipped.into();
         }
         pieces.push_back(piece);

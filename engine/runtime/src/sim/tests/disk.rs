@@ -131,7 +131,7 @@ fn sync_does_not_cover_in_flight_writes() {
             let file = Rc::new(make(&rt, F, 1, 1).await);
             let written = Rc::new(Cell::new(false));
             let (file2, flag) = (file.clone(), written.clone());
-            rt.spawn("writes", Share::Serve, async move {
+            rt.spawn("writes", SchedulingClass::Serve, async move {
                 file2.write_at(0, filled(&file2, 1, 2)).await.expect("enough space");
                 flag.set(true);
             });
@@ -362,7 +362,7 @@ async fn random_program(rt: SimRt, steps: Vec<Step>, allowed: Rc<RefCell<Allowed
             }
             Step::Begin { block } => {
                 let (file, allowed) = (file.clone(), allowed.clone());
-                rt.spawn("write", Share::Serve, async move {
+                rt.spawn("write", SchedulingClass::Serve, async move {
                     allowed.borrow_mut().begin(block, byte);
                     file.write_at(block * 4096, filled(&file, 1, byte)).await.expect("enough space");
                     allowed.borrow_mut().complete(block, byte);
@@ -454,7 +454,7 @@ fn halt_during_a_write_may_leave_any_part() {
         let sim = Sim::new(seed);
         sim.node(N1).start(C0, |rt| async move {
             let file = make(&rt, F, 1, 1).await;
-            rt.spawn("write", Share::Serve, async move {
+            rt.spawn("write", SchedulingClass::Serve, async move {
                 let _ = file.write_at(0, filled(&file, 1, 2)).await;
             });
             rt.yield_now().await;
@@ -509,7 +509,7 @@ fn read_under_a_write_shows_any_mixture() {
         let run = sim.block_on(N1, |rt| async move {
             let file = Rc::new(make(&rt, F, 1, 1).await);
             let file2 = file.clone();
-            rt.spawn("write", Share::Serve, async move {
+            rt.spawn("write", SchedulingClass::Serve, async move {
                 let _ = file2.write_at(0, filled(&file2, 1, 2)).await;
             });
             rt.yield_now().await;

@@ -34,7 +34,7 @@ fn dropped_directory_changes_are_not_covered_by_a_later_sync() {
         let file = rt.open(path(F), Open::Create).await.expect("enough space");
         file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
         file.sync().await.expect("no faults");
-        node.disk().inject("/", DiskFault::NamesGivenUp);
+        node.disk().inject("/", DiskFault::DirChangesDropped);
         assert!(is_eio(rt.sync_dir(path("/")).await));
         rt.sync_dir(path("/")).await.expect("the second sync reports success");
     });
@@ -53,23 +53,23 @@ fn failed_directory_sync_is_retryable_or_makes_the_disk_read_only() {
             file.sync().await.expect("no faults");
             disk.inject("/", DiskFault::SyncError);
             assert!(is_eio(rt.sync_dir(path("/")).await));
-            let is_well = rt.sync_dir(path("/")).await.is_ok();
-            assert_eq!(file.write_at(0, filled(&file, 1, 1)).await.is_ok(), is_well);
-            assert_eq!(file.truncate(4096).await.is_ok(), is_well);
-            assert_eq!(file.sync().await.is_ok(), is_well);
+            let is_writable = rt.sync_dir(path("/")).await.is_ok();
+            assert_eq!(file.write_at(0, filled(&file, 1, 1)).await.is_ok(), is_writable);
+            assert_eq!(file.truncate(4096).await.is_ok(), is_writable);
+            assert_eq!(file.sync().await.is_ok(), is_writable);
             assert_eq!(file.read_at(0, 4096).await.expect("no faults")[0], 1, "it can be read");
-            assert_eq!(rt.open(path("/other"), Open::Create).await.is_ok(), is_well);
-            assert_eq!(rt.create_dir_all(path("/dir")).await.is_ok(), is_well);
-            assert_eq!(rt.remove(path("/other")).await.is_ok(), is_well);
-            is_well
+            assert_eq!(rt.open(path("/other"), Open::Create).await.is_ok(), is_writable);
+            assert_eq!(rt.create_dir_all(path("/dir")).await.is_ok(), is_writable);
+            assert_eq!(rt.remove(path("/other")).await.is_ok(), is_writable);
+            is_writable
         });
-        let is_well = run.expect("done");
+        let is_writable = run.expect("done");
         sim.kill(N1);
         let left = sim.node(N1).disk().read(path(F), 0, 1).ok();
         sim.restart(N1);
         let run = sim.block_on(N1, |rt| async move { drop(make(&rt, "/new", 1, 1).await) });
         run.expect("the disk is writable after a restart");
-        seen.insert((is_well, left));
+        seen.insert((is_writable, left));
     }
     assert_eq!(seen, BTreeSet::from([(true, Some(vec![1])), (false, Some(vec![1])), (false, None)]));
 }
@@ -98,7 +98,7 @@ fn injected_faults_happen_once_and_where_asked() {
         assert_eq!(file.read_at(4096, 4096).await.expect("the next block is readable").len(), 4096);
         file.write_at(0, filled(&file, 1, 5)).await.expect("enough space");
         assert_eq!(file.read_at(0, 4096).await.expect("the sector was rewritten")[0], 5);
-        disk.spoil(path(F), 8192 + 512).expect("it is there");
+        disk.mark_bad_sector(path(F), 8192 + 512).expect("it is there");
         assert!(is_eio(file.read_at(8192, 4096).await));
 
         disk.inject(F, DiskFault::Stall(10 * SECOND));
@@ -208,7 +208,7 @@ fn synced_directory_change_supersedes_a_dropped_one() {
     let left = outcomes(|rt| async move {
         let node = SimNode { world: rt.world.clone(), id: N1 };
         drop(rt.open(path(F), Open::Create).await.expect("enough space"));
-        node.disk().inject("/", DiskFault::NamesGivenUp);
+        node.disk().inject("/", DiskFault::DirChangesDropped);
         assert!(is_eio(rt.sync_dir(path("/")).await));
         rt.remove(path(F)).await.expect("it is there");
         rt.sync_dir(path("/")).await.expect("no faults");
@@ -222,7 +222,7 @@ fn clear_faults_resets_injected_faults_and_speed() {
     let disk = sim.node(N1).disk();
     disk.slow_down(1000);
     disk.inject(F, DiskFault::WriteError);
-    disk.calm();
+    disk.clear_faults();
     let run = sim.block_on(N1, move |rt| async move {
         let file = make(&rt, F, 1, 1).await;
         file.write_at(0, filled(&file, 1, 2)).await

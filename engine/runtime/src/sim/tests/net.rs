@@ -339,7 +339,7 @@ fn shutdown_ends_both_readers() {
     let (flag, out) = (ended.clone(), got.clone());
     sim.node(N1).start(C0, |rt| async move {
         let (mut reader, mut writer) = dialled.split();
-        rt.spawn("reader", Share::Serve, async move {
+        rt.spawn("reader", SchedulingClass::Serve, async move {
             drain(&mut reader).await.1.expect("an end and no error");
             flag.set(true);
         });

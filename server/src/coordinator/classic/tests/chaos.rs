@@ -3,7 +3,7 @@
 //! The checks use the members' view. A member consumes its assignment until it must rejoin or has had no response for a session timeout. No partition has two consumers, and only a partition's consumer commits its offset.
 
 use super::*;
-use crate::coordinator::tests::{Dice, times};
+use crate::coordinator::tests::{TestRng, times};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -11,12 +11,12 @@ const PARTITIONS: u32 = 12;
 const SESSION_MS: u64 = 10_000;
 
 #[derive(Default)]
-enum Does {
+enum Activity {
     #[default]
-    Nothing,
-    Joins(Receiver<Result<Joined, Refused>>),
-    Syncs(Receiver<Result<Synced, Refused>>),
-    Reads,
+    Idle,
+    Joining(Receiver<Result<Joined, Refused>>),
+    Syncing(Receiver<Result<Synced, Refused>>),
+    Consuming,
 }
 
 #[derive(Default)]
@@ -25,9 +25,9 @@ struct Client {
     instance: Option<String>,
     member: String,
     generation: i32,
-    does: Does,
+    activity: Activity,
     reads: BTreeSet<u32>,
-    heard_ms: u64,
+    last_response_ms: u64,
     /// Time of the client's last action.
     acted_ms: u64,
     /// Until this time the client sends nothing but keeps consuming.
@@ -38,81 +38,81 @@ impl Client {
     fn forget(&mut self) {
         self.member.clear();
         self.reads.clear();
-        self.does = Does::Nothing;
+        self.activity = Activity::Idle;
     }
 
-    fn speaker(&self) -> Speaker {
-        Speaker { group: "g".into(), member: self.member.clone(), instance: self.instance.clone(), generation: self.generation }
+    fn identity(&self) -> MemberRef {
+        MemberRef { group: "g".into(), member: self.member.clone(), instance: self.instance.clone(), generation: self.generation }
     }
 
     fn joins(&self) -> Join {
-        Join { member: self.member.clone(), instance: self.instance.clone(), named_first: true, ..super::join(&self.name) }
+        Join { member: self.member.clone(), instance: self.instance.clone(), requires_member_id: true, ..super::join(&self.name) }
     }
 
     fn refused(&mut self, refused: &Refused) {
         match refused {
-            Refused::NameGiven { member } => self.member.clone_from(member),
+            Refused::MemberIdRequired { member } => self.member.clone_from(member),
             Refused::UnknownMember { .. } | Refused::Fenced { .. } => self.forget(),
             _ => self.reads.clear(),
         }
-        self.does = Does::Nothing;
+        self.activity = Activity::Idle;
     }
 }
 
 struct World {
-    dice: Dice,
-    seat: Seat,
+    rng: TestRng,
+    harness: Harness,
     clients: Vec<Client>,
-    born: u64,
+    spawned: u64,
     /// A fault is injected in one of this many steps; 0 for never.
-    bad: u64,
+    fault_one_in: u64,
     generations: BTreeSet<i32>,
 }
 
 impl World {
-    fn is_bad(&mut self) -> bool {
-        self.bad > 0 && self.dice.roll(self.bad) == 0
+    fn is_fault_due(&mut self) -> bool {
+        self.fault_one_in > 0 && self.rng.roll(self.fault_one_in) == 0
     }
 
-    fn born(&mut self) -> Client {
-        self.born += 1;
-        let instance = (self.dice.roll(3) == 0).then(|| format!("static-{}", self.born));
-        Client { name: format!("c{}", self.born), instance, heard_ms: self.seat.now_ms, ..Client::default() }
+    fn spawn(&mut self) -> Client {
+        self.spawned += 1;
+        let instance = (self.rng.roll(3) == 0).then(|| format!("static-{}", self.spawned));
+        Client { name: format!("c{}", self.spawned), instance, last_response_ms: self.harness.now_ms, ..Client::default() }
     }
 
     /// Injects a random fault.
-    fn misfortune(&mut self) {
-        let n = self.dice.roll(self.clients.len() as u64) as usize;
-        match self.dice.roll(6) {
+    fn inject_fault(&mut self) {
+        let n = self.rng.roll(self.clients.len() as u64) as usize;
+        match self.rng.roll(6) {
             // The client crashes. A static member restarts at once.
             0 => {
                 let instance = self.clients[n].instance.clone();
-                let mut next = self.born();
+                let mut next = self.spawn();
                 if instance.is_some() {
                     next.instance = instance;
                 }
                 self.clients[n] = next;
             }
-            1 => self.clients[n].stuck_until_ms = self.seat.now_ms + self.dice.roll(3 * SESSION_MS),
+            1 => self.clients[n].stuck_until_ms = self.harness.now_ms + self.rng.roll(3 * SESSION_MS),
             2 => {
                 let client = &mut self.clients[n];
-                let who = [Leaver { member: client.member.clone(), instance: client.instance.clone() }];
+                let who = [LeavingMember { member: client.member.clone(), instance: client.instance.clone() }];
                 client.forget();
-                let _ = self.seat.coordinator.leave_classic(self.seat.now_ms, "g", &who);
+                let _ = self.harness.coordinator.leave_classic(self.harness.now_ms, "g", &who);
             }
             // The coordinator fails over; pending requests get no response.
             3 => {
-                self.seat.moves();
+                self.harness.fail_over();
                 for client in &mut self.clients {
-                    if !matches!(client.does, Does::Reads) {
-                        client.does = Does::Nothing;
+                    if !matches!(client.activity, Activity::Consuming) {
+                        client.activity = Activity::Idle;
                     }
                 }
             }
             // A response is lost.
-            4 if !matches!(self.clients[n].does, Does::Reads) => self.clients[n].does = Does::Nothing,
+            4 if !matches!(self.clients[n].activity, Activity::Consuming) => self.clients[n].activity = Activity::Idle,
             _ => {
-                let more = self.born();
+                let more = self.spawn();
                 if self.clients.len() < 6 {
                     self.clients.push(more);
                 }
@@ -121,52 +121,52 @@ impl World {
     }
 
     fn act(&mut self, n: usize) {
-        let now_ms = self.seat.now_ms;
+        let now_ms = self.harness.now_ms;
         let client = &mut self.clients[n];
         if client.stuck_until_ms > now_ms {
             return;
         }
         let acted_ms = std::mem::replace(&mut client.acted_ms, now_ms);
-        let heard_ms = if matches!(client.does, Does::Reads) { client.heard_ms } else { acted_ms };
-        if now_ms >= heard_ms + SESSION_MS {
+        let last_response_ms = if matches!(client.activity, Activity::Consuming) { client.last_response_ms } else { acted_ms };
+        if now_ms >= last_response_ms + SESSION_MS {
             // The session may have expired and the partitions been reassigned, so ignore any response.
-            client.does = Does::Nothing;
+            client.activity = Activity::Idle;
         }
-        match std::mem::take(&mut client.does) {
-            Does::Nothing => {
+        match std::mem::take(&mut client.activity) {
+            Activity::Idle => {
                 // The client revokes its partitions before it joins.
                 client.reads.clear();
                 let join = client.joins();
-                match self.seat.join(&join) {
-                    Ok(answer) => self.clients[n].does = Does::Joins(answer),
+                match self.harness.join(&join) {
+                    Ok(response) => self.clients[n].activity = Activity::Joining(response),
                     Err(refused) => self.clients[n].refused(&refused),
                 }
             }
-            Does::Joins(mut answer) => match answer.try_recv() {
-                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => client.does = Does::Joins(answer),
+            Activity::Joining(mut response) => match response.try_recv() {
+                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => client.activity = Activity::Joining(response),
                 Err(_) => {}
                 Ok(Err(refused)) => client.refused(&refused),
                 Ok(Ok(joined)) => self.joined(n, &joined),
             },
-            Does::Syncs(mut answer) => match answer.try_recv() {
-                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => client.does = Does::Syncs(answer),
+            Activity::Syncing(mut response) => match response.try_recv() {
+                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => client.activity = Activity::Syncing(response),
                 Err(_) => {}
                 Ok(Err(refused)) => client.refused(&refused),
                 Ok(Ok(synced)) => {
                     client.reads = synced.assignment.iter().map(|p| u32::from(*p)).collect();
                     // The session was extended when the response was sent, which may be as early as the previous poll.
-                    client.heard_ms = acted_ms;
-                    client.does = Does::Reads;
+                    client.last_response_ms = acted_ms;
+                    client.activity = Activity::Consuming;
                 }
             },
-            Does::Reads => {
-                client.does = Does::Reads;
-                let speaker = client.speaker();
-                match self.seat.coordinator.beat_classic(now_ms, &speaker) {
-                    Ok(()) => self.clients[n].heard_ms = now_ms,
+            Activity::Consuming => {
+                client.activity = Activity::Consuming;
+                let identity = client.identity();
+                match self.harness.coordinator.heartbeat_classic(now_ms, &identity) {
+                    Ok(()) => self.clients[n].last_response_ms = now_ms,
                     Err(refused) => self.clients[n].refused(&refused),
                 }
-                self.commit(n, speaker);
+                self.commit(n, identity);
             }
         }
     }
@@ -183,20 +183,20 @@ impl World {
             }
         }
         let assignments = parts.into_iter().map(|(member, part)| (member, part.into())).collect();
-        let sync = Sync { speaker: client.speaker(), protocol_type: None, protocol: None, assignments };
-        match self.seat.sync(&sync) {
-            Ok(answer) => self.clients[n].does = Does::Syncs(answer),
+        let sync = Sync { identity: client.identity(), protocol_type: None, protocol: None, assignments };
+        match self.harness.sync(&sync) {
+            Ok(response) => self.clients[n].activity = Activity::Syncing(response),
             Err(refused) => self.clients[n].refused(&refused),
         }
     }
 
     /// Commits an offset, possibly after a long delay.
-    fn commit(&mut self, n: usize, speaker: Speaker) {
+    fn commit(&mut self, n: usize, identity: MemberRef) {
         let Some(partition) = self.clients[n].reads.first().copied() else { return };
-        let position = Position { topic: "t".into(), partition, offset: self.seat.now_ms, metadata: String::new(), leader_epoch: None };
-        if self.seat.coordinator.commit_from_kafka(times(self.seat.now_ms), &speaker, vec![position], None).is_ok() {
-            let now_ms = self.seat.now_ms;
-            let others = self.clients.iter().enumerate().filter(|(other, c)| *other != n && now_ms < c.heard_ms + SESSION_MS);
+        let position = Position { topic: "t".into(), partition, offset: self.harness.now_ms, metadata: String::new(), leader_epoch: None };
+        if self.harness.coordinator.commit_from_kafka(times(self.harness.now_ms), &identity, vec![position], None).is_ok() {
+            let now_ms = self.harness.now_ms;
+            let others = self.clients.iter().enumerate().filter(|(other, c)| *other != n && now_ms < c.last_response_ms + SESSION_MS);
             for (other, client) in others {
                 assert!(!client.reads.contains(&partition), "{n} committed an offset of partition {partition}, which {other} consumes");
             }
@@ -204,19 +204,19 @@ impl World {
     }
 
     fn step(&mut self) {
-        self.seat.wait(100);
-        if self.is_bad() {
-            self.misfortune();
+        self.harness.wait(100);
+        if self.is_fault_due() {
+            self.inject_fault();
         }
         for n in 0..self.clients.len() {
-            if self.dice.roll(3) > 0 {
+            if self.rng.roll(3) > 0 {
                 self.act(n);
             }
         }
         let mut readers: BTreeMap<u32, usize> = BTreeMap::new();
-        let now_ms = self.seat.now_ms;
+        let now_ms = self.harness.now_ms;
         // A stalled client with an expired session still consumes. It only must not commit.
-        for (n, client) in self.clients.iter().enumerate().filter(|(_, c)| now_ms < c.heard_ms + SESSION_MS) {
+        for (n, client) in self.clients.iter().enumerate().filter(|(_, c)| now_ms < c.last_response_ms + SESSION_MS) {
             for partition in &client.reads {
                 assert_eq!(readers.insert(*partition, n), None, "partition {partition} has two readers");
             }
@@ -224,22 +224,22 @@ impl World {
     }
 }
 
-fn world(seed: u64, bad: u64) -> World {
-    let mut world = World { dice: Dice(seed | 1), seat: Seat::new(), clients: Vec::new(), born: 0, bad, generations: BTreeSet::new() };
+fn world(seed: u64, fault_one_in: u64) -> World {
+    let mut world = World { rng: TestRng(seed | 1), harness: Harness::new(), clients: Vec::new(), spawned: 0, fault_one_in, generations: BTreeSet::new() };
     for _ in 0..3 {
-        let client = world.born();
+        let client = world.spawn();
         world.clients.push(client);
     }
     world
 }
 
 /// Runs with faults, then without, and checks that the group converges.
-fn goes_on(seed: u64, bad: u64) -> Result<(), TestCaseError> {
-    let mut world = world(seed, bad);
+fn run(seed: u64, fault_one_in: u64) -> Result<(), TestCaseError> {
+    let mut world = world(seed, fault_one_in);
     for _ in 0..1_500 {
         world.step();
     }
-    world.bad = 0;
+    world.fault_one_in = 0;
     for client in &mut world.clients {
         client.stuck_until_ms = 0;
     }
@@ -248,7 +248,7 @@ fn goes_on(seed: u64, bad: u64) -> Result<(), TestCaseError> {
     }
     let all: BTreeSet<u32> = world.clients.iter().flat_map(|c| &c.reads).copied().collect();
     prop_assert_eq!(all, (0..PARTITIONS).collect::<BTreeSet<u32>>(), "after {:?}", world.generations);
-    prop_assert!(world.clients.iter().all(|c| matches!(c.does, Does::Reads)), "all clients are in the group");
+    prop_assert!(world.clients.iter().all(|c| matches!(c.activity, Activity::Consuming)), "all clients are in the group");
     prop_assert!(world.generations.len() > 1, "at least one rebalance happened");
     Ok(())
 }
@@ -256,7 +256,7 @@ fn goes_on(seed: u64, bad: u64) -> Result<(), TestCaseError> {
 /// Regression test: a member polled a response 300 ms late and then stalled for a session timeout.
 #[test]
 fn session_starts_when_response_is_sent() {
-    goes_on(6_949_434_247_155_640_660, 24).expect("no partition has two consumers");
+    run(6_949_434_247_155_640_660, 24).expect("no partition has two consumers");
 }
 
 proptest! {
@@ -264,6 +264,6 @@ proptest! {
 
     #[test]
     fn ownership_is_exclusive_and_eventually_complete(seed in any::<u64>(), bad in 5_u64..60) {
-        goes_on(seed, bad)?;
+        run(seed, bad)?;
     }
 }

@@ -8,7 +8,7 @@
 //! - A lost response is followed by a full heartbeat.
 
 use super::*;
-use crate::coordinator::tests::Dice;
+use crate::coordinator::tests::TestRng;
 use proptest::prelude::*;
 
 const TICK_MS: u64 = 100;
@@ -24,15 +24,15 @@ struct Client {
     /// The assignment being reconciled.
     to: Option<BTreeSet<Slot>>,
     /// Number of reconciliations completed. The next two fields count those reported and those covered by the heartbeat in flight.
-    came_to: u64,
-    told: u64,
-    tells: Option<u64>,
+    reconciled: u64,
+    reported: u64,
+    reporting: Option<u64>,
     /// Whether the next heartbeat is a full one, after a lost response or when joining.
-    says_all: bool,
+    send_full: bool,
     /// The response in flight, with its delivery time.
-    answer: Option<(u64, Result<Beaten, Refused>)>,
+    response: Option<(u64, Result<ConsumerHeartbeatResponse, Refused>)>,
     /// Time of the last accepted heartbeat.
-    heard_ms: u64,
+    last_accepted_ms: u64,
     /// Start time of a revocation that is not acknowledged yet.
     behind_ms: Option<u64>,
     next_ms: u64,
@@ -40,37 +40,37 @@ struct Client {
 }
 
 impl Client {
-    fn beat(&self) -> Beat {
-        let all = self.says_all || self.epoch == 0;
-        Beat {
+    fn heartbeat(&self) -> ConsumerHeartbeat {
+        let all = self.send_full || self.epoch == 0;
+        ConsumerHeartbeat {
             instance: self.instance.clone(),
             epoch: self.epoch,
             rebalance_timeout_ms: all.then_some(REBALANCE_MS as u32),
             names: all.then(|| vec!["t".into(), "u".into()]),
             assignor: all.then(|| if self.range { "range" } else { "uniform" }.into()),
-            owned: (all || self.came_to != self.told).then(|| self.reads.clone()),
+            owned: (all || self.reconciled != self.reported).then(|| self.reads.clone()),
             ..join(&self.member, &[])
         }
     }
 
     fn forget(&mut self) {
-        (self.epoch, self.says_all, self.to, self.behind_ms) = (0, true, None, None);
+        (self.epoch, self.send_full, self.to, self.behind_ms) = (0, true, None, None);
         self.reads.clear();
     }
 
     /// Drops the response in flight. Reconciliation pauses until the next response.
     fn lost(&mut self) {
-        (self.says_all, self.to, self.answer) = (true, None, None);
+        (self.send_full, self.to, self.response) = (true, None, None);
     }
 }
 
 struct World {
-    dice: Dice,
-    seat: Seat,
+    rng: TestRng,
+    harness: Harness,
     clients: Vec<Client>,
-    born: u64,
+    spawned: u64,
     /// A fault is injected in one of this many steps; 0 for never.
-    bad: u64,
+    fault_one_in: u64,
     grown: u32,
     /// The newest epoch of the group, while it has members.
     epoch: i32,
@@ -78,68 +78,68 @@ struct World {
 }
 
 impl World {
-    fn is_bad(&mut self) -> bool {
-        self.bad > 0 && self.dice.one_in(self.bad)
+    fn is_fault_due(&mut self) -> bool {
+        self.fault_one_in > 0 && self.rng.one_in(self.fault_one_in)
     }
 
-    fn born(&mut self) {
-        self.born += 1;
-        let instance = self.dice.one_in(3).then(|| format!("static-{}", self.born));
-        let member = format!("m{}", self.born);
-        self.clients.push(Client { member, instance, range: self.range, says_all: true, ..Client::default() });
+    fn spawn(&mut self) {
+        self.spawned += 1;
+        let instance = self.rng.one_in(3).then(|| format!("static-{}", self.spawned));
+        let member = format!("m{}", self.spawned);
+        self.clients.push(Client { member, instance, range: self.range, send_full: true, ..Client::default() });
     }
 
     /// Injects a random fault.
-    fn misfortune(&mut self) {
-        let n = self.dice.roll(self.clients.len() as u64) as usize;
-        match self.dice.roll(7) {
+    fn inject_fault(&mut self) {
+        let n = self.rng.roll(self.clients.len() as u64) as usize;
+        match self.rng.roll(7) {
             // The client crashes.
             0 if self.clients.len() > 1 => drop(self.clients.remove(n)),
-            1 => self.clients[n].stuck_until_ms = self.seat.now_ms + self.dice.roll(2 * SESSION_MS),
+            1 => self.clients[n].stuck_until_ms = self.harness.now_ms + self.rng.roll(2 * SESSION_MS),
             // The client leaves. A static member may rejoin.
             2 if self.clients.len() > 1 => {
                 let mut gone = self.clients.remove(n);
-                let back = gone.instance.is_some() && self.dice.one_in(2);
-                let epoch = if back { AWAY } else { LEAVE };
-                let left = self.seat.beat(&Beat { epoch, owned: None, ..gone.beat() }).is_ok();
+                let back = gone.instance.is_some() && self.rng.one_in(2);
+                let epoch = if back { STATIC_LEAVE } else { LEAVE };
+                let left = self.harness.heartbeat(&ConsumerHeartbeat { epoch, owned: None, ..gone.heartbeat() }).is_ok();
                 if back && left {
-                    self.born += 1;
+                    self.spawned += 1;
                     gone.forget();
-                    gone.answer = None;
-                    gone.member = format!("m{}", self.born);
+                    gone.response = None;
+                    gone.member = format!("m{}", self.spawned);
                     self.clients.push(gone);
                 }
             }
             // The coordinator fails over; responses in flight are lost.
             3 => {
-                self.seat.moves();
-                self.clients.iter_mut().filter(|c| c.answer.is_some()).for_each(Client::lost);
+                self.harness.fail_over();
+                self.clients.iter_mut().filter(|c| c.response.is_some()).for_each(Client::lost);
             }
-            4 if self.clients[n].answer.is_some() => self.clients[n].lost(),
+            4 if self.clients[n].response.is_some() => self.clients[n].lost(),
             5 => {
                 self.grown = (self.grown + 1) % 4;
                 let grown = self.grown;
-                self.seat.tell(&[("t", 7, 12 + grown), ("u", 8, 3)]);
+                self.harness.set_topics(&[("t", 7, 12 + grown), ("u", 8, 3)]);
             }
-            _ if self.clients.len() < 7 => self.born(),
+            _ if self.clients.len() < 7 => self.spawn(),
             _ => {}
         }
     }
 
     fn act(&mut self, n: usize) {
-        let now_ms = self.seat.now_ms;
+        let now_ms = self.harness.now_ms;
         let client = &mut self.clients[n];
         if client.stuck_until_ms > now_ms {
             return;
         }
-        match client.answer.take() {
-            Some((at_ms, answer)) if at_ms > now_ms => client.answer = Some((at_ms, answer)),
-            Some((_, Ok(beaten))) => {
-                assert!(beaten.epoch >= client.epoch, "{} goes back from {} to {}", client.member, client.epoch, beaten.epoch);
-                (client.epoch, client.says_all) = (beaten.epoch, false);
-                client.told = client.tells.take().unwrap_or(client.told);
-                client.next_ms = now_ms + u64::from(beaten.heartbeat_ms);
-                if let Some(assigned) = beaten.assigned.filter(|assigned| assigned != client.to.as_ref().unwrap_or(&client.reads)) {
+        match client.response.take() {
+            Some((at_ms, response)) if at_ms > now_ms => client.response = Some((at_ms, response)),
+            Some((_, Ok(reply))) => {
+                assert!(reply.epoch >= client.epoch, "{} goes back from {} to {}", client.member, client.epoch, reply.epoch);
+                (client.epoch, client.send_full) = (reply.epoch, false);
+                client.reported = client.reporting.take().unwrap_or(client.reported);
+                client.next_ms = now_ms + u64::from(reply.heartbeat_ms);
+                if let Some(assigned) = reply.assigned.filter(|assigned| assigned != client.to.as_ref().unwrap_or(&client.reads)) {
                     client.to = Some(assigned);
                 }
             }
@@ -147,50 +147,50 @@ impl World {
             Some((_, Err(_))) => client.forget(),
             None => {}
         }
-        if self.dice.one_in(3)
+        if self.rng.one_in(3)
             && let Some(to) = self.clients[n].to.take()
         {
             let client = &mut self.clients[n];
-            client.came_to += 1;
+            client.reconciled += 1;
             client.next_ms = now_ms;
             client.reads = to;
         }
         let client = &self.clients[n];
-        if client.answer.is_none() && client.next_ms <= now_ms {
-            self.say(n);
+        if client.response.is_none() && client.next_ms <= now_ms {
+            self.send_heartbeat(n);
         }
     }
 
-    fn say(&mut self, n: usize) {
-        let now_ms = self.seat.now_ms;
-        let beat = self.clients[n].beat();
-        let answer = self.seat.beat(&beat);
-        let late = self.dice.roll(if self.bad > 0 { 400 } else { 30 });
+    fn send_heartbeat(&mut self, n: usize) {
+        let now_ms = self.harness.now_ms;
+        let request = self.clients[n].heartbeat();
+        let response = self.harness.heartbeat(&request);
+        let late = self.rng.roll(if self.fault_one_in > 0 { 400 } else { 30 });
         let client = &mut self.clients[n];
-        if let Ok(beaten) = &answer {
-            client.heard_ms = now_ms;
-            let may_stay = beaten.assigned.as_ref().is_none_or(|assigned| client.reads.is_subset(assigned));
+        if let Ok(reply) = &response {
+            client.last_accepted_ms = now_ms;
+            let may_stay = reply.assigned.as_ref().is_none_or(|assigned| client.reads.is_subset(assigned));
             client.behind_ms = match client.behind_ms {
-                _ if may_stay && beat.owned.is_some() => None,
+                _ if may_stay && request.owned.is_some() => None,
                 before if may_stay => before,
                 before => before.or(Some(now_ms)),
             };
         }
-        client.tells = beat.owned.map(|_| client.came_to);
+        client.reporting = request.owned.map(|_| client.reconciled);
         client.next_ms = now_ms + 1_000;
-        client.answer = Some((now_ms + late, answer));
+        client.response = Some((now_ms + late, response));
     }
 
-    fn watch(&mut self) {
-        let now_ms = self.seat.now_ms;
+    fn check_invariants(&mut self) {
+        let now_ms = self.harness.now_ms;
         let mut readers: BTreeMap<Slot, &str> = BTreeMap::new();
-        let group = self.seat.coordinator.described_consumer("g");
+        let group = self.harness.coordinator.described_consumer("g");
         let members: BTreeSet<&str> = group.iter().flat_map(|g| &g.members).map(|m| m.member.as_str()).collect();
         // A stalled client does not notice its removal. No member may be removed long before its timeout.
         for client in &self.clients {
             if !members.contains(&*client.member) {
                 let lingers = client.behind_ms.is_some_and(|since_ms| now_ms >= since_ms + REBALANCE_MS);
-                let ill = now_ms >= client.heard_ms + REBALANCE_MS / 2 || client.reads.is_empty() || lingers;
+                let ill = now_ms >= client.last_accepted_ms + REBALANCE_MS / 2 || client.reads.is_empty() || lingers;
                 assert!(ill, "{} is removed too early", client.member);
                 continue;
             }
@@ -206,28 +206,28 @@ impl World {
 
     fn step(&mut self) {
         // Check after each action, to observe a group that one action removes and the next recreates.
-        self.seat.wait(TICK_MS);
-        self.watch();
-        if self.is_bad() {
-            self.misfortune();
-            self.watch();
+        self.harness.wait(TICK_MS);
+        self.check_invariants();
+        if self.is_fault_due() {
+            self.inject_fault();
+            self.check_invariants();
         }
         for n in 0..self.clients.len() {
-            if self.dice.roll(3) > 0 {
+            if self.rng.roll(3) > 0 {
                 self.act(n);
             }
-            self.watch();
+            self.check_invariants();
         }
     }
 
     /// Runs without faults and checks that all partitions are consumed and balanced.
-    fn settle(&mut self) {
-        self.bad = 0;
+    fn converge(&mut self) {
+        self.fault_one_in = 0;
         self.clients.iter_mut().for_each(|client| client.stuck_until_ms = 0);
         for _ in 0..(3 * SESSION_MS / TICK_MS) {
             self.step();
         }
-        assert_eq!(self.seat.described().state, "stable");
+        assert_eq!(self.harness.described().state, "stable");
         let read: usize = self.clients.iter().map(|c| c.reads.len()).sum();
         assert_eq!(read, (12 + self.grown + 3) as usize, "everything is read");
         let loads = self.clients.iter().map(|c| c.reads.len());
@@ -237,10 +237,10 @@ impl World {
     }
 }
 
-fn world(seed: u64, bad: u64, range: bool) -> World {
-    let seat = Seat::new(&[("t", 7, 12), ("u", 8, 3)]);
-    let mut world = World { dice: Dice(seed | 1), seat, clients: Vec::new(), born: 0, bad, grown: 0, epoch: 0, range };
-    (0..3).for_each(|_| world.born());
+fn world(seed: u64, fault_one_in: u64, range: bool) -> World {
+    let harness = Harness::new(&[("t", 7, 12), ("u", 8, 3)]);
+    let mut world = World { rng: TestRng(seed | 1), harness, clients: Vec::new(), spawned: 0, fault_one_in, grown: 0, epoch: 0, range };
+    (0..3).for_each(|_| world.spawn());
     world
 }
 
@@ -253,12 +253,12 @@ proptest! {
     }
 }
 
-fn walk(seed: u64, bad: u64, range: bool) {
-    let mut world = world(seed, bad, range);
+fn walk(seed: u64, fault_one_in: u64, range: bool) {
+    let mut world = world(seed, fault_one_in, range);
     for _ in 0..1_500 {
         world.step();
     }
-    world.settle();
+    world.converge();
 }
 
 /// All members are removed and another joins in the same step, which creates a new group with fresh epochs.
@@ -284,20 +284,20 @@ fn member_that_misses_revocation_deadline_is_removed() {
 #[test]
 fn unmoved_partitions_are_never_revoked() {
     let mut world = world(7, 0, false);
-    world.settle();
+    world.converge();
     for round in 0..20 {
         let before: BTreeMap<Slot, String> = world.clients.iter().flat_map(|c| c.reads.iter().map(|s| (*s, c.member.clone()))).collect();
         let lost = if round % 2 == 0 || world.clients.len() < 3 {
-            world.born();
+            world.spawn();
             0
         } else {
-            let n = world.dice.roll(world.clients.len() as u64) as usize;
+            let n = world.rng.roll(world.clients.len() as u64) as usize;
             world.clients.remove(n).reads.len()
         };
         let must = if lost > 0 { lost } else { 15 / world.clients.len() };
-        let stays = |world: &World, told: &mut BTreeSet<Slot>| {
+        let stays = |world: &World, revoked: &mut BTreeSet<Slot>| {
             for client in &world.clients {
-                told.extend(
+                revoked.extend(
                     before.iter().filter(|(slot, owner)| **owner == client.member && !client.reads.contains(slot)).map(|(slot, _)| *slot),
                 );
             }
@@ -307,7 +307,7 @@ fn unmoved_partitions_are_never_revoked() {
             world.step();
             stays(&world, &mut given_up);
         }
-        world.settle();
+        world.converge();
         let after: BTreeMap<Slot, String> = world.clients.iter().flat_map(|c| c.reads.iter().map(|s| (*s, c.member.clone()))).collect();
         let moved: BTreeSet<Slot> = before.iter().filter(|(slot, owner)| after[slot] != **owner).map(|(slot, _)| *slot).collect();
         assert_eq!(moved.len(), must, "round {round}");

@@ -10,7 +10,7 @@ const NOT_FOUND: Option<i16> = Some(codes::FETCH_SESSION_ID_NOT_FOUND);
 const WRONG_EPOCH: Option<i16> = Some(codes::INVALID_FETCH_SESSION_EPOCH);
 
 /// Builds a request for a session id and epoch, with fetch offsets and forgotten partitions.
-fn asks(id: i32, epoch: i32, wanted: &[(&str, i32, i64)], forgotten: &[(&str, i32)]) -> FetchRequest {
+fn fetch_request(id: i32, epoch: i32, wanted: &[(&str, i32, i64)], forgotten: &[(&str, i32)]) -> FetchRequest {
     let name = |name: &str| TopicName(StrBytes::from_string(name.into()));
     let topic = |(topic, partition, offset): &(&str, i32, i64)| {
         let wanted = f::FetchPartition::default().with_partition(*partition).with_fetch_offset(*offset);
@@ -42,11 +42,11 @@ fn read(bytes: usize, end: i64) -> FetchedPartition {
 }
 
 /// Applies a request and returns the session's partitions, or the error code.
-fn go(kept: &mut Option<Session>, pool: &Pool, asked: &FetchRequest) -> Result<Vec<(String, i32, i64)>, i16> {
-    Ok(match plan(kept, pool, 7, asked)? {
-        Plan::Without => Vec::new(),
-        Plan::Begins(session) | Plan::GoesOn(session) => {
-            let row = session.row().map(|(_, topic, at)| (name_of(topic), at.partition, at.fetch_offset)).collect();
+fn apply(kept: &mut Option<Session>, pool: &Pool, req: &FetchRequest) -> Result<Vec<(String, i32, i64)>, i16> {
+    Ok(match plan(kept, pool, 7, req)? {
+        Plan::Sessionless => Vec::new(),
+        Plan::New(session) | Plan::Incremental(session) => {
+            let row = session.partitions().map(|(_, topic, at)| (name_of(topic), at.partition, at.fetch_offset)).collect();
             *kept = Some(session);
             row
         }
@@ -67,59 +67,59 @@ fn at(topic: &str, partition: i32, offset: i64) -> (String, i32, i64) {
 #[test]
 fn session_checks_epochs_and_applies_changes() {
     let (pool, mut kept) = (Pool::new(1 << 20), None);
-    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])).err(), NOT_FOUND, "there is none");
-    assert_eq!(go(&mut kept, &pool, &asks(0, -1, &[("a", 0, 5)], &[])), Ok(vec![]), "without one");
-    assert_eq!(go(&mut kept, &pool, &asks(0, 0, &[("a", 0, 5), ("b", 1, 6)], &[])), Ok(vec![at("a", 0, 5), at("b", 1, 6)]));
-    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])), Ok(vec![at("a", 0, 5), at("b", 1, 6)]), "as before");
-    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[])).err(), WRONG_EPOCH, "a repeated epoch");
-    assert_eq!(go(&mut kept, &pool, &asks(7, 3, &[], &[])).err(), WRONG_EPOCH, "a skipped epoch");
-    assert_eq!(go(&mut kept, &pool, &asks(8, 2, &[], &[])).err(), NOT_FOUND, "a different session id");
-    let changed = asks(7, 2, &[("a", 0, 9), ("c", 0, 1)], &[("b", 1), ("b", 2), ("nowhere", 0)]);
-    assert_eq!(go(&mut kept, &pool, &changed), Ok(vec![at("a", 0, 9), at("c", 0, 1)]));
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(7, 1, &[], &[])).err(), NOT_FOUND, "there is none");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(0, -1, &[("a", 0, 5)], &[])), Ok(vec![]), "without one");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(0, 0, &[("a", 0, 5), ("b", 1, 6)], &[])), Ok(vec![at("a", 0, 5), at("b", 1, 6)]));
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(7, 1, &[], &[])), Ok(vec![at("a", 0, 5), at("b", 1, 6)]), "as before");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(7, 1, &[], &[])).err(), WRONG_EPOCH, "a repeated epoch");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(7, 3, &[], &[])).err(), WRONG_EPOCH, "a skipped epoch");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(8, 2, &[], &[])).err(), NOT_FOUND, "a different session id");
+    let changed = fetch_request(7, 2, &[("a", 0, 9), ("c", 0, 1)], &[("b", 1), ("b", 2), ("nowhere", 0)]);
+    assert_eq!(apply(&mut kept, &pool, &changed), Ok(vec![at("a", 0, 9), at("c", 0, 1)]));
     kept.as_mut().expect("it is kept").epoch = i32::MAX;
-    assert!(go(&mut kept, &pool, &asks(7, i32::MAX, &[], &[])).is_ok());
+    assert!(apply(&mut kept, &pool, &fetch_request(7, i32::MAX, &[], &[])).is_ok());
     assert_eq!(kept.as_ref().map(|session| session.epoch), Some(1), "neither 0 nor below");
-    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &[], &[("a", 0), ("c", 0)])), Ok(vec![]), "nothing is left, and it is over");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(7, 1, &[], &[("a", 0), ("c", 0)])), Ok(vec![]), "nothing is left, and it is over");
     assert!(kept.is_none() && pool.used() == 0);
-    go(&mut kept, &pool, &asks(0, 0, &[("a", 0, 5)], &[])).expect("begun");
-    go(&mut kept, &pool, &asks(0, 0, &[("b", 0, 5)], &[])).expect("another one takes its place");
-    go(&mut kept, &pool, &asks(6, -1, &[], &[])).expect("of another one");
+    apply(&mut kept, &pool, &fetch_request(0, 0, &[("a", 0, 5)], &[])).expect("begun");
+    apply(&mut kept, &pool, &fetch_request(0, 0, &[("b", 0, 5)], &[])).expect("another one takes its place");
+    apply(&mut kept, &pool, &fetch_request(6, -1, &[], &[])).expect("of another one");
     assert!(kept.is_some());
-    go(&mut kept, &pool, &asks(7, -1, &[], &[])).expect("closed");
+    apply(&mut kept, &pool, &fetch_request(7, -1, &[], &[])).expect("closed");
     assert!(kept.is_none() && pool.used() == 0);
 }
 
 #[test]
 fn unchanged_partitions_are_omitted_and_read_ones_move_last() {
     let (pool, mut kept) = (Pool::new(1 << 20), None);
-    go(&mut kept, &pool, &asks(0, 0, &[("t", 0, 0), ("t", 1, 0), ("u", 0, 0)], &[])).expect("begun");
+    apply(&mut kept, &pool, &fetch_request(0, 0, &[("t", 0, 0), ("t", 1, 0), ("u", 0, 0)], &[])).expect("begun");
     let session = kept.as_mut().expect("it is kept");
-    let turns = |session: &Session| session.row().map(|(turn, topic, at)| (turn, name_of(topic), at.partition)).collect::<Vec<_>>();
+    let turns = |session: &Session| session.partitions().map(|(turn, topic, at)| (turn, name_of(topic), at.partition)).collect::<Vec<_>>();
     let [first, second, third] = [0, 1, 2];
-    assert!([first, second, third].map(|turn| session.note(turn, &read(0, 5))).iter().all(|told| *told), "the first response includes all partitions");
-    assert!(![first, second, third].map(|turn| session.note(turn, &read(0, 5))).iter().any(|told| *told));
-    assert!(session.note(second, &read(10, 5)), "records are always included");
+    assert!([first, second, third].map(|turn| session.record_result(turn, &read(0, 5))).iter().all(|included| *included), "the first response includes all partitions");
+    assert!(![first, second, third].map(|turn| session.record_result(turn, &read(0, 5))).iter().any(|included| *included));
+    assert!(session.record_result(second, &read(10, 5)), "records are always included");
     assert_eq!(turns(session), [(0, "t".into(), 0), (2, "u".into(), 0), (3, "t".into(), 1)]);
-    assert!(session.note(first, &read(0, 6)) && !session.note(first, &read(0, 6)), "the end has moved");
-    assert!(session.note(first, &FetchedPartition { log_start_offset: 2, ..read(0, 6) }), "the start has moved");
-    assert!(session.note(first, &FetchedPartition { last_stable_offset: 5, log_start_offset: 2, ..read(0, 6) }));
+    assert!(session.record_result(first, &read(0, 6)) && !session.record_result(first, &read(0, 6)), "the end has moved");
+    assert!(session.record_result(first, &FetchedPartition { log_start_offset: 2, ..read(0, 6) }), "the start has moved");
+    assert!(session.record_result(first, &FetchedPartition { last_stable_offset: 5, log_start_offset: 2, ..read(0, 6) }));
     let failed = FetchedPartition { error_code: 6, ..read(0, -1) };
-    assert!(session.note(first, &failed) && session.note(first, &failed), "an error is reported every time");
-    assert!(session.note(first, &read(0, 6)) && !session.note(first, &read(0, 6)), "recovery is reported once");
-    assert!(session.note(first, &FetchedPartition { preferred_read_replica: 2, ..read(0, 6) }));
-    assert!(session.note(99, &read(0, 1)), "an unknown partition is included");
+    assert!(session.record_result(first, &failed) && session.record_result(first, &failed), "an error is reported every time");
+    assert!(session.record_result(first, &read(0, 6)) && !session.record_result(first, &read(0, 6)), "recovery is reported once");
+    assert!(session.record_result(first, &FetchedPartition { preferred_read_replica: 2, ..read(0, 6) }));
+    assert!(session.record_result(99, &read(0, 1)), "an unknown partition is included");
 }
 
 #[test]
 fn no_session_without_memory() {
     let (pool, mut kept) = (Pool::new(4 * 1024), None);
     let many: Vec<(&str, i32, i64)> = (0..100).map(|n| ("t", n, 0)).collect();
-    assert_eq!(go(&mut kept, &pool, &asks(0, 0, &many, &[])), Ok(vec![]), "falls back to full fetches");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(0, 0, &many, &[])), Ok(vec![]), "falls back to full fetches");
     assert_eq!(pool.used(), 0);
-    go(&mut kept, &pool, &asks(0, 0, &many[..4], &[])).expect("begun");
+    apply(&mut kept, &pool, &fetch_request(0, 0, &many[..4], &[])).expect("begun");
     assert!(kept.is_some() && pool.used() > 0);
     let mut other = None;
-    assert_eq!(go(&mut other, &pool, &asks(0, 0, &many[..15], &[])), Ok(vec![]), "no memory is left for another connection");
-    assert_eq!(go(&mut kept, &pool, &asks(7, 1, &many, &[])).err(), NOT_FOUND, "it grows too large, and is over");
+    assert_eq!(apply(&mut other, &pool, &fetch_request(0, 0, &many[..15], &[])), Ok(vec![]), "no memory is left for another connection");
+    assert_eq!(apply(&mut kept, &pool, &fetch_request(7, 1, &many, &[])).err(), NOT_FOUND, "it grows too large, and is over");
     assert!(kept.is_none() && pool.used() == 0);
 }

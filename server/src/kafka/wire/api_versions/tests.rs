@@ -1,5 +1,5 @@
 use super::*;
-use crate::kafka::wire::testing::{as_they_read, nearly, text, theirs, whole, with_a_tag};
+use crate::kafka::wire::testing::{reference_decode, check_mutations, text, reference_encode, strip_length, with_a_tag};
 use kafka_protocol::messages;
 use proptest::prelude::*;
 
@@ -12,14 +12,14 @@ proptest! {
         if version >= 3 {
             request = request.with_client_software_name(name).with_client_software_version(number);
         }
-        let body = theirs(&request, version);
+        let body = reference_encode(&request, version);
         let read = ApiVersionsRequest::read(body.clone(), version).expect("sound");
         prop_assert_eq!(&read.client_software_name, &request.client_software_name);
         prop_assert_eq!(&read.client_software_version, &request.client_software_version);
         if version >= 3 {
             prop_assert_eq!(ApiVersionsRequest::read(with_a_tag(&body), version), Ok(read));
         }
-        nearly(&body, |body| ApiVersionsRequest::read(body, version));
+        check_mutations(&body, |body| ApiVersionsRequest::read(body, version));
     }
 
     #[test]
@@ -32,7 +32,7 @@ proptest! {
             error_code, throttle_time_ms, apis: &versions::ALL[..count],
             supported_features: &ours, finalized_features_epoch: epoch, finalized_features: &ours,
         };
-        let read: messages::ApiVersionsResponse = as_they_read(&answer, version);
+        let read: messages::ApiVersionsResponse = reference_decode(&answer, version);
         prop_assert_eq!(read.error_code, error_code);
         prop_assert_eq!(read.throttle_time_ms, if version >= 1 { throttle_time_ms } else { 0 });
         let apis: Vec<_> = read.api_keys.iter().map(|api| (api.api_key, api.min_version, api.max_version)).collect();
@@ -53,7 +53,7 @@ proptest! {
 
 #[test]
 fn version_3_response_omits_default_tagged_fields() {
-    let answer = ApiVersionsResponse::new(&[versions::PRODUCE, versions::API_VERSIONS]);
+    let response = ApiVersionsResponse::new(&[versions::PRODUCE, versions::API_VERSIONS]);
     let golden = [
         &[0, 0, 0, 26][..], // the frame's length
         &[0, 0, 0, 5],      // correlation id; a header of version 0 has no tagged fields
@@ -64,18 +64,18 @@ fn version_3_response_omits_default_tagged_fields() {
         &[0, 0, 0, 0], // throttle
         &[0],          // no tagged fields
     ];
-    assert_eq!(answer.frame(3, 5).concat(), golden.concat());
-    assert_eq!(answer.frame(4, 5).concat(), golden.concat());
+    assert_eq!(response.frame(3, 5).concat(), golden.concat());
+    assert_eq!(response.frame(4, 5).concat(), golden.concat());
     // A feature that version 3 omits produces no tagged field either.
-    let quiet = ApiVersionsResponse { supported_features: &[Feature { name: "kraft.version", min: 0, max: 1 }], ..answer };
-    assert_eq!(quiet.frame(3, 5).concat(), golden.concat());
+    let omitted = ApiVersionsResponse { supported_features: &[Feature { name: "kraft.version", min: 0, max: 1 }], ..response };
+    assert_eq!(omitted.frame(3, 5).concat(), golden.concat());
 }
 
 #[test]
 fn features_are_tagged_fields() {
     let finalized = [Feature { name: "f", min: 1, max: 2 }];
-    let answer = ApiVersionsResponse { finalized_features_epoch: 7, finalized_features: &finalized, ..ApiVersionsResponse::new(&[]) };
-    let body = whole(Bytes::from(answer.frame(4, 0).concat())).slice(4..);
+    let response = ApiVersionsResponse { finalized_features_epoch: 7, finalized_features: &finalized, ..ApiVersionsResponse::new(&[]) };
+    let body = strip_length(Bytes::from(response.frame(4, 0).concat())).slice(4..);
     let golden = [&[0, 0, 1, 0, 0, 0, 0][..], &[2], &[1, 8, 0, 0, 0, 0, 0, 0, 0, 7], &[2, 8, 2, 2, b'f', 0, 2, 0, 1, 0]];
     assert_eq!(body, golden.concat());
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::kafka::wire::testing::{as_they_read, endpoints, key, leader, named, nearly, ours, records, text, theirs, with_a_tag};
+use crate::kafka::wire::testing::{reference_decode, endpoints, key, leader, named, check_mutations, encode_body, records, text, reference_encode, with_a_tag};
 use kafka_protocol::messages::{self, BrokerId, ProducerId, fetch_request, fetch_response};
 use proptest::{collection::vec, option, prelude::*};
 
@@ -83,7 +83,7 @@ fn forgotten_of(request: &FetchRequest) -> Vec<(TopicKey, Vec<i32>)> {
 }
 
 /// Resets the fields that `version` does not carry.
-fn said(version: i16, p: &FetchPartition) -> FetchPartition {
+fn as_decoded(version: i16, p: &FetchPartition) -> FetchPartition {
     FetchPartition {
         current_leader_epoch: if version >= 9 { p.current_leader_epoch } else { -1 },
         last_fetched_epoch: if version >= 12 { p.last_fetched_epoch } else { -1 },
@@ -114,7 +114,7 @@ fn fetched() -> impl Strategy<Value = FetchedPartition> {
     )
 }
 
-fn answer() -> impl Strategy<Value = FetchResponse> {
+fn any_response() -> impl Strategy<Value = FetchResponse> {
     let topic = (text(), vec(fetched(), 0..4)).prop_map(|(name, partitions)| FetchedTopic { topic: TopicKey::Name(name), partitions });
     (any::<i32>(), any::<i16>(), any::<i32>(), vec(topic, 0..4), endpoints()).prop_map(
         |(throttle_time_ms, error_code, session_id, topics, node_endpoints)| FetchResponse {
@@ -128,13 +128,13 @@ fn answer() -> impl Strategy<Value = FetchResponse> {
 }
 
 /// Keys the response's topics by name or id, as `version` requires.
-fn in_version(mut answer: FetchResponse, version: i16) -> FetchResponse {
-    for topic in &mut answer.topics {
+fn in_version(mut response: FetchResponse, version: i16) -> FetchResponse {
+    for topic in &mut response.topics {
         if let TopicKey::Name(name) = &topic.topic {
             topic.topic = key(name, version >= IDS_SINCE);
         }
     }
-    answer
+    response
 }
 
 /// Returns the partition as `kafka-protocol` should decode it in `version`.
@@ -159,8 +159,8 @@ fn partition_expected(p: &FetchedPartition, version: i16) -> fetch_response::Par
         .with_records(Some(Bytes::from(p.records.concat())))
 }
 
-fn expected(answer: &FetchResponse, version: i16) -> messages::FetchResponse {
-    let topics = answer.topics.iter().map(|t| {
+fn expected(response: &FetchResponse, version: i16) -> messages::FetchResponse {
+    let topics = response.topics.iter().map(|t| {
         let partitions = t.partitions.iter().map(|p| partition_expected(p, version)).collect();
         let (name, id) = named(&t.topic);
         fetch_response::FetchableTopicResponse::default().with_topic(name).with_topic_id(id).with_partitions(partitions)
@@ -169,11 +169,11 @@ fn expected(answer: &FetchResponse, version: i16) -> messages::FetchResponse {
         let of = fetch_response::NodeEndpoint::default().with_node_id(BrokerId(e.node_id)).with_host(e.host.clone());
         of.with_port(e.port).with_rack(e.rack.clone())
     };
-    let endpoints = answer.node_endpoints.iter().filter(|_| version >= ENDPOINTS_SINCE).map(endpoint).collect();
+    let endpoints = response.node_endpoints.iter().filter(|_| version >= ENDPOINTS_SINCE).map(endpoint).collect();
     messages::FetchResponse::default()
-        .with_throttle_time_ms(answer.throttle_time_ms)
-        .with_error_code(if version >= 7 { answer.error_code } else { 0 })
-        .with_session_id(if version >= 7 { answer.session_id } else { 0 })
+        .with_throttle_time_ms(response.throttle_time_ms)
+        .with_error_code(if version >= 7 { response.error_code } else { 0 })
+        .with_session_id(if version >= 7 { response.session_id } else { 0 })
         .with_responses(topics.collect())
         .with_node_endpoints(endpoints)
 }
@@ -188,9 +188,9 @@ proptest! {
         let mut wire = request(version, numbers, &topics, &forgotten);
         wire.rack_id = if version >= 11 { rack } else { StrBytes::new() };
         wire.cluster_id = cluster.filter(|_| version >= 12);
-        let body = theirs(&wire, version);
+        let body = reference_encode(&wire, version);
         let read = FetchRequest::read(body.clone(), version).expect("sound");
-        let told = topics.iter().map(|(name, all)| (name.clone(), all.iter().map(|p| said(version, p)).collect()));
+        let told = topics.iter().map(|(name, all)| (name.clone(), all.iter().map(|p| as_decoded(version, p)).collect()));
         prop_assert_eq!(topics_of(&read), keyed(version, &told.collect::<Topics>()));
         prop_assert_eq!(forgotten_of(&read), if version >= 7 { keyed(version, &forgotten) } else { Vec::new() });
         prop_assert_eq!(&[read.replica_id, read.max_wait_ms, read.min_bytes, read.max_bytes][..], &numbers[..4]);
@@ -202,15 +202,15 @@ proptest! {
     }
 
     #[test]
-    fn reference_decoder_reads_responses(version in VERSIONS, answer in answer()) {
+    fn reference_decoder_reads_responses(version in VERSIONS, answer in any_response()) {
         let answer = in_version(answer, version);
-        let read: messages::FetchResponse = as_they_read(&answer, version);
+        let read: messages::FetchResponse = reference_decode(&answer, version);
         prop_assert_eq!(&read, &expected(&answer, version));
-        prop_assert_eq!(ours(&answer, version), theirs(&read, version));
+        prop_assert_eq!(encode_body(&answer, version), reference_encode(&read, version));
     }
 
     #[test]
-    fn large_records_are_not_copied(version in VERSIONS, answer in answer()) {
+    fn large_records_are_not_copied(version in VERSIONS, answer in any_response()) {
         let answer = in_version(answer, version);
         let pieces = answer.frame(version, 1);
         let large = answer.topics.iter().flat_map(|t| &t.partitions).flat_map(|p| &p.records).filter(|r| r.len() >= 1024);
@@ -236,7 +236,7 @@ fn mutated_requests_are_rejected_or_decoded() {
     for version in VERSIONS {
         let mut wire = request(version, [-1, 500, 1, 1 << 20, 7, 8], &topics, &forgotten);
         wire.cluster_id = (version >= 12).then(|| name("cluster"));
-        nearly(&theirs(&wire, version), |body| {
+        check_mutations(&reference_encode(&wire, version), |body| {
             let bytes = body.len();
             let read = FetchRequest::read(body, version)?;
             let partitions = topics_of(&read).iter().map(|(_, all)| all.len()).sum::<usize>();
@@ -249,7 +249,7 @@ fn mutated_requests_are_rejected_or_decoded() {
 
 #[test]
 fn a_version_without_sessions_has_none() {
-    let body = theirs(&request(4, [-1, 0, 0, 0, 9, 9], &Topics::new(), &Forgotten::new()), 4);
+    let body = reference_encode(&request(4, [-1, 0, 0, 0, 9, 9], &Topics::new(), &Forgotten::new()), 4);
     let read = FetchRequest::read(body, 4).expect("sound");
     assert_eq!((read.session_id, read.session_epoch, read.forgotten.len()), (0, -1, 0));
     assert!(FetchRequest::read(Bytes::new(), FETCH.max + 1).is_err());

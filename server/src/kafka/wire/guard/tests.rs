@@ -2,7 +2,7 @@ use super::*;
 use crate::kafka::wire::{
     Element, Writer, api_versions, fetch, metadata, produce,
     schema::SCHEMAS,
-    testing::{nearly, theirs, whole},
+    testing::{check_mutations, reference_encode, strip_length},
     versions,
 };
 use bytes::BytesMut;
@@ -21,7 +21,7 @@ struct Case {
     /// Encodes the default request, if the version can represent it.
     default: fn(i16) -> Option<Bytes>,
     /// Validates, decodes and re-encodes a body.
-    again: fn(i16, Bytes) -> Result<Bytes, WireError>,
+    reencode: fn(i16, Bytes) -> Result<Bytes, WireError>,
 }
 
 fn case<T: Request + Default>() -> Case {
@@ -33,7 +33,7 @@ fn case<T: Request + Default>() -> Case {
             let mut out = BytesMut::new();
             T::default().encode(&mut out, version).ok().map(|()| out.freeze())
         },
-        again: |version, mut body| decode_guarded::<T>(T::KEY, version, &mut body).map(|request| theirs(&request, version)),
+        reencode: |version, mut body| decode_guarded::<T>(T::KEY, version, &mut body).map(|request| reference_encode(&request, version)),
     }
 }
 
@@ -245,19 +245,19 @@ fn handwritten_minimum_sizes_match_schema() {
 
 #[test]
 fn default_requests_pass_and_truncations_fail() {
-    let mut mute = Vec::new();
+    let mut unencodable = Vec::new();
     for (case, schema, version) in all() {
         let Some(body) = (case.default)(version) else {
-            mute.push((schema.name, version));
+            unencodable.push((schema.name, version));
             continue;
         };
         check(schema.key, version, &body).unwrap_or_else(|e| panic!("{} {version}: {e}", schema.name));
-        assert_eq!((case.again)(version, body.clone()).as_ref(), Ok(&body), "{} {version}", schema.name);
+        assert_eq!((case.reencode)(version, body.clone()).as_ref(), Ok(&body), "{} {version}", schema.name);
         for n in 0..body.len() {
             assert!(check(schema.key, version, &body.slice(..n)).is_err(), "{} {version}: {n} of {} bytes", schema.name, body.len());
         }
     }
-    assert_eq!(mute, [], "versions that cannot encode the default request");
+    assert_eq!(unencodable, [], "versions that cannot encode the default request");
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn generated_requests_pass_and_round_trip() {
             let (body, elements) = Filler::body(schema, version, seed);
             let found = check(schema.key, version, &body).unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
             assert_eq!(found, elements, "{} {version}, seed {seed}", schema.name);
-            let again = (case.again)(version, body.clone()).unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
+            let again = (case.reencode)(version, body.clone()).unwrap_or_else(|e| panic!("{} {version}, seed {seed}: {e}", schema.name));
             assert_eq!(again, body, "{} {version}, seed {seed}", schema.name);
             for n in 0..body.len() {
                 assert!(check(schema.key, version, &body.slice(..n)).is_err(), "{} {version}: {n} of {} bytes", schema.name, body.len());
@@ -293,11 +293,11 @@ fn by_hand(key: i16, version: i16, body: Bytes) -> Option<Result<(), WireError>>
 fn mutated_requests_are_rejected_before_decoding() {
     for (case, schema, version) in all() {
         let (body, _) = Filler::body(schema, version, 0);
-        nearly(&body, |body| {
+        check_mutations(&body, |body| {
             let by_hand = by_hand(schema.key, version, body.clone());
             let elements = check(schema.key, version, &body);
             assert!(elements.clone().unwrap_or(0) <= body.len(), "{elements:?} elements of {} bytes", body.len());
-            let again = (case.again)(version, body);
+            let again = (case.reencode)(version, body);
             match &again {
                 Ok(_) => assert!(elements.is_ok()),
                 // The decoder refuses tagged fields that only a newer version has.
@@ -319,7 +319,7 @@ proptest! {
         for (case, schema, version) in all() {
             let body = Bytes::from(junk.clone());
             if check(schema.key, version, &body).is_ok() {
-                let again = (case.again)(version, body);
+                let again = (case.reencode)(version, body);
                 prop_assert!(matches!(again, Ok(_) | Err(WireError::Decode { .. })), "{} {}: {:?}", schema.name, version, again);
             }
         }
@@ -337,7 +337,7 @@ fn huge_array_count_is_rejected() {
 fn elements_are_bounded_in_all_arrays_together() {
     let groups = |n: usize| {
         let names = (0..n).map(|_| GroupId(StrBytes::new())).collect();
-        theirs(&messages::DeleteGroupsRequest::default().with_groups_names(names), 2)
+        reference_encode(&messages::DeleteGroupsRequest::default().with_groups_names(names), 2)
     };
     assert_eq!(check(42, 2, &groups(ELEMENTS_MAX)), Ok(ELEMENTS_MAX));
     assert_eq!(check(42, 2, &groups(ELEMENTS_MAX + 1)), Err(WireError::Elements { what: "GroupsNames", limit: ELEMENTS_MAX }));
@@ -388,15 +388,15 @@ fn unknown_api_and_version_are_reported() {
 
 #[test]
 fn generated_responses_are_framed() {
-    let beat = messages::HeartbeatResponse::default().with_error_code(27);
+    let heartbeat = messages::HeartbeatResponse::default().with_error_code(27);
     for version in versions::HEARTBEAT.min..=versions::HEARTBEAT.max {
-        let pieces = answer(&versions::HEARTBEAT, version, 9, &beat).expect("a version of it");
-        let frame = whole(Bytes::from(pieces.concat()));
+        let pieces = encode_response(&versions::HEARTBEAT, version, 9, &heartbeat).expect("a version of it");
+        let frame = strip_length(Bytes::from(pieces.concat()));
         let header = versions::HEARTBEAT.response_header(version) as usize;
         assert_eq!(frame[..4], 9_i32.to_be_bytes());
-        assert_eq!(frame.slice(4 + header..), theirs(&beat, version));
+        assert_eq!(frame.slice(4 + header..), reference_encode(&heartbeat, version));
     }
-    assert!(matches!(answer(&versions::HEARTBEAT, 5, 9, &beat), Err(WireError::Encode { name: "Heartbeat", version: 5, .. })));
+    assert!(matches!(encode_response(&versions::HEARTBEAT, 5, 9, &heartbeat), Err(WireError::Encode { name: "Heartbeat", version: 5, .. })));
 }
 
 /// Checks the element size that [`ELEMENTS_MAX`] assumes.

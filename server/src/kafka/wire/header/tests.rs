@@ -6,7 +6,7 @@ use kafka_protocol::{
 };
 use proptest::prelude::*;
 
-fn theirs(header_version: i16, key: i16, version: i16, correlation_id: i32, client_id: Option<&str>) -> Bytes {
+fn reference_header(header_version: i16, key: i16, version: i16, correlation_id: i32, client_id: Option<&str>) -> Bytes {
     let header = messages::RequestHeader::default()
         .with_request_api_key(key)
         .with_request_api_version(version)
@@ -25,7 +25,7 @@ proptest! {
     ) {
         let api = &versions::ALL[n];
         let version = api.min + (step % (api.max - api.min + 1) as u16) as i16;
-        let header = theirs(api.request_header(version), api.key, version, correlation, client.as_deref());
+        let header = reference_header(api.request_header(version), api.key, version, correlation, client.as_deref());
         let frame = Bytes::from([&header[..], &body].concat());
         let request = Request::read(frame).expect("sound");
         prop_assert_eq!(request.api, api);
@@ -64,15 +64,15 @@ fn header_version_0_has_no_client_id() {
 
 #[test]
 fn tagged_fields_of_headers_are_skipped() {
-    let mut frame = BytesMut::from(&theirs(1, 18, 4, 1, Some("c"))[..]);
+    let mut frame = BytesMut::from(&reference_header(1, 18, 4, 1, Some("c"))[..]);
     frame.extend_from_slice(&[1, 3, 2, 0xaa, 0xbb, 42]);
     assert_eq!(Request::read(frame.freeze()).expect("sound").body, [42][..]);
 }
 
 #[test]
 fn newer_api_versions_header_decodes_and_unknown_api_fails() {
-    let request = Request::read(theirs(2, 18, 99, 7, Some("new"))).expect("its header has the form of version 2");
+    let request = Request::read(reference_header(2, 18, 99, 7, Some("new"))).expect("its header has the form of version 2");
     assert_eq!(request.api.check(99), Err(WireError::Version { name: "ApiVersions", version: 99, min: 0, max: 4 }));
     assert_eq!(request.header.correlation_id, 7);
-    assert_eq!(Request::read(theirs(2, 7777, 0, 1, None)).expect_err("unknown"), WireError::Api { key: 7777 });
+    assert_eq!(Request::read(reference_header(2, 7777, 0, 1, None)).expect_err("unknown"), WireError::Api { key: 7777 });
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::kafka::wire::testing::{as_they_read, nearly, ours, text, theirs, uuid, with_a_tag};
+use crate::kafka::wire::testing::{reference_decode, check_mutations, encode_body, text, reference_encode, uuid, with_a_tag};
 use kafka_protocol::messages::{self, BrokerId, TopicName};
 use proptest::{collection::vec, option, prelude::*};
 
@@ -38,7 +38,7 @@ fn broker() -> impl Strategy<Value = Broker> {
     fields.prop_map(|(node_id, host, port, rack)| Broker { node_id, host, port, rack })
 }
 
-fn answer() -> impl Strategy<Value = MetadataResponse> {
+fn any_response() -> impl Strategy<Value = MetadataResponse> {
     (any::<i32>(), vec(broker(), 0..4), option::of(text()), any::<i32>(), vec(topic(), 0..4), any::<i32>()).prop_map(
         |(throttle_time_ms, brokers, cluster_id, controller_id, topics, cluster_authorized_operations)| MetadataResponse {
             throttle_time_ms,
@@ -52,9 +52,9 @@ fn answer() -> impl Strategy<Value = MetadataResponse> {
 }
 
 /// Returns the response as `kafka-protocol` should decode it in `version`.
-fn expected(answer: &MetadataResponse, version: i16) -> messages::MetadataResponse {
+fn expected(response: &MetadataResponse, version: i16) -> messages::MetadataResponse {
     let nodes = |ids: &[i32]| ids.iter().map(|id| BrokerId(*id)).collect();
-    let brokers = answer.brokers.iter().map(|b| {
+    let brokers = response.brokers.iter().map(|b| {
         let of = messages::metadata_response::MetadataResponseBroker::default();
         let rack = b.rack.clone().filter(|_| version >= 1);
         of.with_node_id(BrokerId(b.node_id)).with_host(b.host.clone()).with_port(b.port).with_rack(rack)
@@ -69,7 +69,7 @@ fn expected(answer: &MetadataResponse, version: i16) -> messages::MetadataRespon
             .with_isr_nodes(nodes(&p.isr_nodes))
             .with_offline_replicas(if version >= 5 { nodes(&p.offline_replicas) } else { Vec::new() })
     };
-    let topics = answer.topics.iter().map(|t| {
+    let topics = response.topics.iter().map(|t| {
         let name = if version >= 12 { t.name.clone() } else { Some(t.name.clone().unwrap_or_default()) };
         messages::metadata_response::MetadataResponseTopic::default()
             .with_error_code(t.error_code)
@@ -79,12 +79,12 @@ fn expected(answer: &MetadataResponse, version: i16) -> messages::MetadataRespon
             .with_partitions(t.partitions.iter().map(partitions).collect())
             .with_topic_authorized_operations(if version >= 8 { t.topic_authorized_operations } else { OPERATIONS_UNKNOWN })
     });
-    let operations = if (8..=10).contains(&version) { answer.cluster_authorized_operations } else { OPERATIONS_UNKNOWN };
+    let operations = if (8..=10).contains(&version) { response.cluster_authorized_operations } else { OPERATIONS_UNKNOWN };
     messages::MetadataResponse::default()
-        .with_throttle_time_ms(if version >= 3 { answer.throttle_time_ms } else { 0 })
+        .with_throttle_time_ms(if version >= 3 { response.throttle_time_ms } else { 0 })
         .with_brokers(brokers.collect())
-        .with_cluster_id(answer.cluster_id.clone().filter(|_| version >= 2))
-        .with_controller_id(BrokerId(if version >= 1 { answer.controller_id } else { -1 }))
+        .with_cluster_id(response.cluster_id.clone().filter(|_| version >= 2))
+        .with_controller_id(BrokerId(if version >= 1 { response.controller_id } else { -1 }))
         .with_topics(topics.collect())
         .with_cluster_authorized_operations(operations)
 }
@@ -93,11 +93,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn reference_decoder_reads_responses(version in VERSIONS, answer in answer()) {
-        let read: messages::MetadataResponse = as_they_read(&answer, version);
+    fn reference_decoder_reads_responses(version in VERSIONS, answer in any_response()) {
+        let read: messages::MetadataResponse = reference_decode(&answer, version);
         prop_assert_eq!(&read, &expected(&answer, version));
         // The bytes also match the encoding of `kafka-protocol`.
-        prop_assert_eq!(ours(&answer, version), theirs(&read, version));
+        prop_assert_eq!(encode_body(&answer, version), reference_encode(&read, version));
     }
 
     #[test]
@@ -120,7 +120,7 @@ proptest! {
             .with_allow_auto_topic_creation(version < 4 || create)
             .with_include_cluster_authorized_operations((8..=10).contains(&version) && cluster)
             .with_include_topic_authorized_operations(version >= 8 && topic);
-        let body = theirs(&request, version);
+        let body = reference_encode(&request, version);
         let read = MetadataRequest::read(body.clone(), version).expect("sound");
         let expected = topics.filter(|topics| version > 0 || !topics.is_empty());
         prop_assert_eq!(read.topics.as_ref().map(|topics| topics.iter().collect::<Vec<_>>()), expected);
@@ -130,7 +130,7 @@ proptest! {
         if METADATA.is_flexible(version) {
             prop_assert!(MetadataRequest::read(with_a_tag(&body), version).is_ok());
         }
-        nearly(&body, |body| walked(MetadataRequest::read(body, version)?));
+        check_mutations(&body, |body| walked(MetadataRequest::read(body, version)?));
     }
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::kafka::wire::testing::{as_they_read, endpoints, key, leader, named, nearly, ours, records, text, theirs, with_a_tag};
+use crate::kafka::wire::testing::{reference_decode, endpoints, key, leader, named, check_mutations, encode_body, records, text, reference_encode, with_a_tag};
 use kafka_protocol::messages::{
     self, BrokerId, TransactionalId,
     produce_request::{PartitionProduceData, TopicProduceData},
@@ -41,7 +41,7 @@ fn parts_of(request: &ProduceRequest) -> KeyedParts {
     request.topics.iter().map(|topic| (topic.topic.clone(), partitions(&topic))).collect()
 }
 
-fn answer() -> impl Strategy<Value = ProduceResponse> {
+fn any_response() -> impl Strategy<Value = ProduceResponse> {
     let errors = vec((any::<i32>(), option::of(text())).prop_map(|(batch_index, message)| RecordError { batch_index, message }), 0..3);
     let numbers = (any::<i32>(), any::<i16>(), any::<i64>(), any::<i64>(), any::<i64>());
     let partition = (numbers, errors, option::of(text()), leader()).prop_map(
@@ -60,22 +60,22 @@ fn answer() -> impl Strategy<Value = ProduceResponse> {
     );
     let topic =
         (text(), vec(partition, 0..4)).prop_map(|(name, partitions)| ProduceTopicResponse { topic: TopicKey::Name(name), partitions });
-    let answer = (vec(topic, 0..4), any::<i32>(), endpoints());
-    answer.prop_map(|(topics, throttle_time_ms, node_endpoints)| ProduceResponse { topics, throttle_time_ms, node_endpoints })
+    let reply = (vec(topic, 0..4), any::<i32>(), endpoints());
+    reply.prop_map(|(topics, throttle_time_ms, node_endpoints)| ProduceResponse { topics, throttle_time_ms, node_endpoints })
 }
 
 /// Keys the response's topics by name or id, as `version` requires.
-fn in_version(mut answer: ProduceResponse, version: i16) -> ProduceResponse {
-    for topic in &mut answer.topics {
+fn in_version(mut reply: ProduceResponse, version: i16) -> ProduceResponse {
+    for topic in &mut reply.topics {
         if let TopicKey::Name(name) = &topic.topic {
             topic.topic = key(name, version >= IDS_SINCE);
         }
     }
-    answer
+    reply
 }
 
 /// Returns the response as `kafka-protocol` should decode it in `version`.
-fn expected(answer: &ProduceResponse, version: i16) -> messages::ProduceResponse {
+fn expected(reply: &ProduceResponse, version: i16) -> messages::ProduceResponse {
     let errors = |p: &ProducePartitionResponse| {
         let one = |e: &RecordError| {
             let of = BatchIndexAndErrorMessage::default();
@@ -96,7 +96,7 @@ fn expected(answer: &ProduceResponse, version: i16) -> messages::ProduceResponse
             .with_record_errors(errors(p))
             .with_error_message(p.error_message.clone().filter(|_| version >= 8))
     };
-    let topics = answer.topics.iter().map(|t| {
+    let topics = reply.topics.iter().map(|t| {
         let partitions = t.partitions.iter().map(partition).collect();
         let (name, id) = named(&t.topic);
         TopicProduceResponse::default().with_name(name).with_topic_id(id).with_partition_responses(partitions)
@@ -105,8 +105,8 @@ fn expected(answer: &ProduceResponse, version: i16) -> messages::ProduceResponse
         let of = messages::produce_response::NodeEndpoint::default().with_node_id(BrokerId(e.node_id)).with_host(e.host.clone());
         of.with_port(e.port).with_rack(e.rack.clone())
     };
-    let endpoints = answer.node_endpoints.iter().filter(|_| version >= 10).map(endpoint).collect();
-    let response = messages::ProduceResponse::default().with_responses(topics.collect()).with_throttle_time_ms(answer.throttle_time_ms);
+    let endpoints = reply.node_endpoints.iter().filter(|_| version >= 10).map(endpoint).collect();
+    let response = messages::ProduceResponse::default().with_responses(topics.collect()).with_throttle_time_ms(reply.throttle_time_ms);
     response.with_node_endpoints(endpoints)
 }
 
@@ -116,7 +116,7 @@ proptest! {
     #[test]
     fn decodes_reference_requests(version in VERSIONS, id in option::of(text()), acks: i16, timeout_ms: i32, parts in parts()) {
         let parts = keyed(version, &parts);
-        let body = theirs(&request(id.clone(), acks, timeout_ms, &parts), version);
+        let body = reference_encode(&request(id.clone(), acks, timeout_ms, &parts), version);
         let read = ProduceRequest::read(body.clone(), version).expect("sound");
         prop_assert_eq!(&read.transactional_id, &id);
         prop_assert_eq!((read.acks, read.timeout_ms), (acks, timeout_ms));
@@ -132,11 +132,11 @@ proptest! {
     }
 
     #[test]
-    fn reference_decoder_reads_responses(version in VERSIONS, answer in answer()) {
+    fn reference_decoder_reads_responses(version in VERSIONS, answer in any_response()) {
         let answer = in_version(answer, version);
-        let read: messages::ProduceResponse = as_they_read(&answer, version);
+        let read: messages::ProduceResponse = reference_decode(&answer, version);
         prop_assert_eq!(&read, &expected(&answer, version));
-        prop_assert_eq!(ours(&answer, version), theirs(&read, version));
+        prop_assert_eq!(encode_body(&answer, version), reference_encode(&read, version));
     }
 }
 
@@ -149,8 +149,8 @@ fn mutated_requests_are_rejected_or_decoded() {
         (StrBytes::from_static_str(""), vec![(7, some("x"))]),
     ];
     for version in VERSIONS {
-        let body = theirs(&request(Some(StrBytes::from_static_str("id")), -1, 1000, &keyed(version, &parts)), version);
-        nearly(&body, |body| {
+        let body = reference_encode(&request(Some(StrBytes::from_static_str("id")), -1, 1000, &keyed(version, &parts)), version);
+        check_mutations(&body, |body| {
             let bytes = body.len();
             let parts = parts_of(&ProduceRequest::read(body, version)?);
             // The input size bounds the element count: each takes at least three bytes.

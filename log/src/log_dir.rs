@@ -1,0 +1,342 @@
+//! State shared by the tasks of one log directory.
+
+use crate::{
+    config::LogConfig,
+    error::{LogError, Result},
+    groups::Groups,
+    journal::{
+        Journal,
+        format::{FrameHead, FrameKind, SegmentMark, Flushed},
+        batch::AfterSync,
+        layout::Class,
+    },
+    log::{Advance, Synced, checkpoint},
+    lsn::Lsn,
+    retention::UNKNOWN_MS,
+    backpressure::CapacityQueue,
+    store::Store,
+};
+use bytes::BufMut;
+use millpond_runtime::{GroupId, Offset, Rt, SchedulingClass};
+use std::{
+    cell::{Cell, RefCell},
+    future::Future,
+    path::PathBuf,
+    rc::Rc,
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+type OnAdvance = Rc<dyn Fn(&[Advance])>;
+
+/// Clock and per-group authority for retention. See [`crate::Log::set_retention_rules`].
+struct RetentionRules {
+    clock_ms: Box<dyn Fn() -> Option<i64>>,
+    decides: Box<dyn Fn(GroupId) -> bool>,
+}
+
+/// An open log directory: the journal, groups and segment store shared by its tasks.
+pub(crate) struct LogDir<R: Rt> {
+    pub(crate) rt: R,
+    pub(crate) dir: PathBuf,
+    pub(crate) journal: Journal<R>,
+    pub(crate) groups: RefCell<Groups>,
+    pub(crate) store: Rc<Store<R>>,
+    /// Wakes the flusher.
+    pub(crate) wake_flusher: Notify,
+    capacity: Notify,
+    pub(crate) producers: CapacityQueue,
+    callbacks: RefCell<Vec<OnAdvance>>,
+    retention_rules: RefCell<Option<Rc<RetentionRules>>>,
+    tasks: Cell<usize>,
+    task_ended: Notify,
+    /// Wakes sleeping tasks on close.
+    pub(crate) closing: Notify,
+}
+
+impl<R: Rt> LogDir<R> {
+    pub(crate) fn new(rt: R, dir: PathBuf, journal: Journal<R>, groups: Groups, store: Rc<Store<R>>) -> Self {
+        Self {
+            rt,
+            dir,
+            journal,
+            groups: RefCell::new(groups),
+            store,
+            wake_flusher: Notify::new(),
+            capacity: Notify::new(),
+            producers: CapacityQueue::default(),
+            callbacks: RefCell::default(),
+            retention_rules: RefCell::default(),
+            tasks: Cell::new(0),
+            task_ended: Notify::new(),
+            closing: Notify::new(),
+        }
+    }
+
+    pub(crate) fn config(&self) -> &LogConfig {
+        &self.journal.config
+    }
+
+    /// Spawns a task that `join` waits for.
+    pub(crate) fn start(self: &Rc<Self>, name: &'static str, class: SchedulingClass, task: impl Future<Output = ()> + 'static) {
+        let log_dir = self.clone();
+        self.tasks.set(self.tasks.get() + 1);
+        self.rt.spawn(name, class, async move {
+            task.await;
+            log_dir.tasks.set(log_dir.tasks.get() - 1);
+            log_dir.task_ended.notify_waiters();
+        });
+    }
+
+    /// Waits until at most `left` tasks run.
+    pub(crate) async fn join(&self, left: usize) {
+        loop {
+            let ended = self.task_ended.notified();
+            if self.tasks.get() <= left {
+                return;
+            }
+            ended.await;
+        }
+    }
+
+    pub(crate) fn stopping(&self) -> bool {
+        let state = self.journal.state.borrow();
+        state.closing || state.stopped.is_some()
+    }
+
+    /// Stops the journal and halts the node after an unrecoverable error.
+    pub(crate) fn fail(&self, why: &str) -> ! {
+        self.journal.stop(why);
+        self.rt.halt(why)
+    }
+
+    pub(crate) fn set_retention_rules(&self, clock_ms: Box<dyn Fn() -> Option<i64>>, decides: Box<dyn Fn(GroupId) -> bool>) {
+        self.retention_rules.replace(Some(Rc::new(RetentionRules { clock_ms, decides })));
+    }
+
+    /// Returns the retention clock in Unix milliseconds; `None` while it is not trusted.
+    pub(crate) fn clock_ms(&self) -> Option<i64> {
+        let rules = self.retention_rules.borrow().clone();
+        rules.map_or_else(|| Some(self.rt.wall_ms()), |rules| (rules.clock_ms)())
+    }
+
+    /// Returns an entry's arrival time on the retention clock, or [`UNKNOWN_MS`] while that is not trusted. Falls back to `local_ms` if no clock is set.
+    pub(crate) fn arrival_ms(&self, local_ms: i64) -> i64 {
+        let rules = self.retention_rules.borrow().clone();
+        rules.map_or(local_ms, |rules| (rules.clock_ms)().unwrap_or(UNKNOWN_MS))
+    }
+
+    /// Whether this node applies retention to the group.
+    pub(crate) fn decides_retention(&self, group: GroupId) -> bool {
+        let rules = self.retention_rules.borrow().clone();
+        rules.is_none_or(|rules| (rules.decides)(group))
+    }
+
+    pub(crate) fn on_advance(&self, callback: OnAdvance) {
+        self.callbacks.borrow_mut().push(callback);
+    }
+
+    pub(crate) fn advanced(&self, advances: &[Advance]) {
+        let callbacks = self.callbacks.borrow().clone();
+        for callback in callbacks {
+            callback(advances);
+        }
+    }
+
+    /// Wakes tasks after a journal commit. `released` is set if the commit recorded flushed, trimmed or dropped entries.
+    pub(crate) fn after_commit(&self, released: bool) {
+        if released || self.pressure().is_any() || self.groups.borrow().has_ready() {
+            self.wake_flusher.notify_one();
+        }
+        if released {
+            self.journal.files.notify_one();
+        }
+        self.capacity_changed();
+    }
+
+    /// Returns the reasons to flush groups below their threshold.
+    pub(crate) fn pressure(&self) -> Pressure {
+        let config = self.config();
+        Pressure {
+            memory: self.groups.borrow().unflushed_bytes() > config.tail_bytes_max / 2,
+            files: self.journal.state.borrow().live.len() > config.journal_files_max / 2,
+        }
+    }
+
+    /// Whether a batch of the maximum size would be accepted.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.has_capacity_after(0, 0)
+    }
+
+    /// Whether a batch of the maximum size would be accepted after `entries` more entries totalling `bytes`.
+    pub(crate) fn has_capacity_after(&self, entries: usize, bytes: usize) -> bool {
+        let config = self.config();
+        let spare = config.entry_bytes_max().min(config.tail_bytes_max / 4);
+        self.journal.has_capacity_after(entries, bytes) && self.groups.borrow().unflushed_bytes() + bytes + spare <= config.tail_bytes_max
+    }
+
+    pub(crate) fn capacity_changed(&self) {
+        if self.has_capacity() || self.stopping() {
+            self.capacity.notify_waiters();
+        }
+    }
+
+    pub(crate) async fn wait_for_capacity(&self) {
+        loop {
+            let changed = self.capacity.notified();
+            if self.has_capacity() || self.stopping() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Appends a control frame to the journal.
+    pub(crate) fn put_control(&self, class: Class, kind: FrameKind, group: GroupId, payload: &[u8], then: Option<AfterSync>) -> Result<Lsn> {
+        self.put_control_with(class, FrameHead::control(kind, group), payload, then)
+    }
+
+    /// Appends a control frame with the given head.
+    pub(crate) fn put_control_with(&self, class: Class, head: FrameHead, payload: &[u8], then: Option<AfterSync>) -> Result<Lsn> {
+        if self.journal.state.borrow().closing {
+            return Err(LogError::Stopped { why: "closing".into() });
+        }
+        self.journal.reserve(payload.len(), class, || checkpoint(self))?;
+        Ok(self.journal.put(&head, payload, then))
+    }
+
+    /// See [`crate::Log::trim`].
+    pub(crate) fn trim(&self, group: GroupId, before: Offset, class: Class) -> Result<Lsn> {
+        let (before, flushed) = {
+            let groups = self.groups.borrow();
+            let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
+            let before = before.min(g.high_watermark());
+            match g.trimmed(before) {
+                Some(flushed) => (before, flushed),
+                None => return Ok(self.journal.state.borrow().last_lsn),
+            }
+        };
+        let mut payload = Vec::with_capacity(64);
+        payload.put_u64_le(before.0);
+        flushed.encode(&mut payload);
+        let lsn = self.put_control(class, FrameKind::Trim, group, &payload, Some(AfterSync::Trimmed(group, before)))?;
+        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
+            g.apply_trim(before, flushed).expect("both offsets were taken from the group just now");
+        }
+        self.store.trimmed(group, before, lsn);
+        Ok(lsn)
+    }
+
+    /// Records in the journal that entries are in synced segments. Returns false if the group was dropped or trimmed past them.
+    pub(crate) fn record_flush(&self, group: GroupId, flushed: Flushed) -> Result<bool> {
+        if self.groups.borrow().get(group).is_none_or(|g| flushed.index <= g.flushed.index) {
+            return Ok(false);
+        }
+        let mut payload = Vec::with_capacity(64);
+        flushed.encode(&mut payload);
+        let segment = flushed.segment.map_or(flushed.next_offset, |s| s.base_offset);
+        self.put_control(Class::Reclaim, FrameKind::Flushed, group, &payload, Some(AfterSync::Flushed(group, flushed.index, segment)))?;
+        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
+            g.apply_flushed(flushed).expect("the flushed entries were taken from the group's own tail");
+        }
+        Ok(true)
+    }
+
+    /// Records in the journal that an empty segment starts at the flush position `before`. Returns `None` if a trim has changed that position.
+    pub(crate) fn record_roll(&self, group: GroupId, before: Flushed, segment: SegmentMark) -> Result<Option<Lsn>> {
+        if self.groups.borrow().get(group).is_none_or(|g| g.flushed != before) {
+            return Ok(None);
+        }
+        let flushed = Flushed { segment: Some(segment), ..before };
+        let mut payload = Vec::with_capacity(64);
+        flushed.encode(&mut payload);
+        let then = AfterSync::Flushed(group, flushed.index, segment.base_offset);
+        let lsn = self.put_control(Class::Reclaim, FrameKind::Flushed, group, &payload, Some(then))?;
+        if let Some(g) = self.groups.borrow_mut().get_mut(group) {
+            g.apply_flushed(flushed).expect("the flush position was just checked");
+        }
+        Ok(Some(lsn))
+    }
+
+    /// Waits until everything up to `lsn` is synced.
+    pub(crate) async fn synced(&self, lsn: Lsn) -> Result<()> {
+        Synced::new(self, lsn).await
+    }
+
+    /// See [`crate::Log::close`].
+    pub(crate) async fn close(&self) {
+        self.journal.state.borrow_mut().closing = true;
+        self.journal.work.notify_one();
+        self.journal.files.notify_one();
+        self.journal.idle.notify_one();
+        self.wake_flusher.notify_one();
+        self.closing.notify_waiters();
+        self.capacity.notify_waiters();
+        self.join(0).await;
+    }
+
+    /// Sleeps, waking early if the log closes.
+    pub(crate) async fn sleep_or_close(&self, how_long: Duration) {
+        let closing = self.closing.notified();
+        if !self.stopping() {
+            futures_lite::future::or(self.rt.sleep(how_long), closing).await;
+        }
+    }
+
+    /// Refreshes the free disk space. Appends are rejected while it is below the reserve.
+    pub(crate) async fn check_disk_space(&self) {
+        let reserve = self.config().disk_reserve_bytes;
+        let Ok(space) = self.rt.space(&self.dir).await else { return };
+        let low = space.free < reserve;
+        let was_low = {
+            let mut state = self.journal.state.borrow_mut();
+            state.stats.disk_full = low;
+            std::mem::replace(&mut state.disk_low, low.then_some(space.free)).is_some()
+        };
+        if low && !was_low {
+            tracing::warn!(dir = %self.dir.display(), free = space.free, reserve, "the disk is full: appends are refused");
+        }
+        if was_low && !low {
+            tracing::info!(dir = %self.dir.display(), free = space.free, "disk space is available again");
+            self.journal.files.notify_one();
+            self.wake_flusher.notify_one();
+            self.capacity_changed();
+        }
+    }
+
+    /// Fails if using `bytes` more of the disk would leave less than `reserve`.
+    pub(crate) async fn ensure_disk_space(&self, bytes: u64, reserve: u64) -> Result<()> {
+        let space = self.rt.space(&self.dir).await?;
+        if space.free < bytes + reserve {
+            return Err(LogError::DiskFull { dir: self.dir.clone(), free: space.free, reserve });
+        }
+        Ok(())
+    }
+}
+
+/// Reasons to flush early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pressure {
+    /// The tail takes too much memory.
+    pub(crate) memory: bool,
+    /// Too many journal files are live; the oldest should be freed.
+    pub(crate) files: bool,
+}
+
+impl Pressure {
+    pub(crate) const fn is_any(self) -> bool {
+        self.memory || self.files
+    }
+}
+
+impl LogError {
+    /// Whether the error is caused by a lack of disk space.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::DiskFull { .. } => true,
+            Self::Io(error) => error.is_disk_full(),
+            _ => false,
+        }
+    }
+}

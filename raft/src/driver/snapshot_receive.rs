@@ -1,0 +1,343 @@
+//! Receives snapshots.
+//!
+//! The driver handles a snapshot offer itself. It requests one chunk at a time and retries on timeout, so a broken connection costs at most one chunk. Once the snapshot is complete and verified, the log installs it and the replica restarts from it. Only then is the offer passed to Raft, which finds the entry present and acknowledges it. Raft therefore never waits for a snapshot to be persisted.
+//!
+//! A snapshot whose last entry is already in the log, committed or not, is never installed: later entries may have been acknowledged to a leader.
+
+use super::Driver;
+use crate::{
+    members::Membership,
+    replica::Replica,
+    wire::{CHUNK_BYTES_MAX, Payload, SnapshotRequest, SnapshotEnd, SnapshotChunk, snapshot_number},
+};
+use bytes::{Bytes, BytesMut};
+use millpond_log::{LogError, Lsn, Manifest, Received, snapshot::MANIFEST_BYTES_MAX, snapshot::Ready};
+use millpond_runtime::{GroupId, Index, NodeId, Rt, SchedulingClass, Term, limits::BLOCK_BYTES, rt::timeout};
+use raft::eraftpb::{Message, MessageType};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+use tokio::sync::Notify;
+
+/// An incoming snapshot transfer.
+pub(super) struct Incoming {
+    number: u64,
+    /// The sending node.
+    node: NodeId,
+    /// The offer.
+    offer: Message,
+    /// The most recently received chunk.
+    chunk: RefCell<Option<SnapshotChunk>>,
+    arrived: Notify,
+    /// Whether the sender has ended the transfer.
+    gone: Cell<bool>,
+    /// Whether the snapshot is complete and being verified and installed.
+    finishing: Cell<bool>,
+    /// An offer from another leader during this transfer, with its node.
+    other: RefCell<Option<(NodeId, Message)>>,
+}
+
+impl Incoming {
+    /// Marks the snapshot as no longer available from the sender.
+    pub(super) fn end(&self, node: NodeId, end: &SnapshotEnd) {
+        if (self.node, self.number) == (node, end.number) {
+            self.gone.set(true);
+            self.arrived.notify_one();
+        }
+    }
+
+    fn index(&self) -> (Index, Term) {
+        let metadata = self.offer.get_snapshot().get_metadata();
+        (Index(metadata.index), Term(metadata.term))
+    }
+}
+
+/// Reason an incoming snapshot transfer failed.
+#[derive(Debug, thiserror::Error)]
+enum ReceiveError {
+    #[error("the sender stopped responding or no longer has the snapshot")]
+    Gone,
+    #[error("the snapshot does not match the offer: {0}")]
+    Invalid(String),
+    #[error("the replica is temporarily unavailable")]
+    ReplicaUnavailable,
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+/// Result of an attempt to install a snapshot.
+enum InstallOutcome<R: Rt> {
+    /// Installed, and durable once the journal has synced to this position.
+    Installed(Lsn),
+    /// The installation must be retried later.
+    Later(Received<R>),
+    /// The snapshot is no longer needed.
+    Obsolete(Received<R>),
+    /// The installation failed permanently.
+    Refused(LogError, Received<R>),
+}
+
+impl<R: Rt> Driver<R> {
+    /// Handles a leader's snapshot offer.
+    pub(super) fn on_snapshot_offer(&self, replica: &mut Replica<R>, node: NodeId, offer: Message) {
+        if offer.term < replica.raw.raft.term {
+            return;
+        }
+        let group = replica.group;
+        let number = snapshot_number(offer.get_snapshot());
+        let incoming = Incoming {
+            number,
+            node,
+            offer,
+            chunk: RefCell::default(),
+            arrived: Notify::new(),
+            gone: Cell::new(false),
+            finishing: Cell::new(false),
+            other: RefCell::default(),
+        };
+        if has_entry(replica, incoming.index()) {
+            return step_offer(replica, incoming.offer);
+        }
+        let all = &mut *self.0.snapshots.borrow_mut();
+        if let Some(under_way) = all.incoming.get(&group) {
+            // The current transfer continues while its sender is alive, even across leader changes.
+            if under_way.number != number {
+                *under_way.other.borrow_mut() = Some((node, incoming.offer));
+            }
+            return;
+        }
+        let incoming = Rc::new(incoming);
+        if all.incoming.len() >= self.0.config.snapshots_max {
+            return self.send_end(group, &incoming, false, false);
+        }
+        all.incoming.insert(group, Rc::clone(&incoming));
+        let this = self.clone();
+        self.0.rt.spawn("raft snapshot receipt", SchedulingClass::Background, async move {
+            let outcome = this.receive_snapshot(group, &incoming).await;
+            this.0.snapshots.borrow_mut().incoming.remove(&group);
+            if let Err(error) = &outcome {
+                let (Index(entry), Term(term)) = incoming.index();
+                tracing::info!(group = group.0, term, entry, node = incoming.node.0, %error, "snapshot transfer failed");
+                this.count(|c| c.snapshots_failed += 1);
+            }
+            let damaged = matches!(&outcome, Err(ReceiveError::Log(error)) if error.is_damage());
+            this.send_end(group, &incoming, outcome.is_ok(), damaged);
+            this.respond_to_other_offer(group, &incoming, outcome.is_ok());
+        });
+    }
+
+    /// Responds to an offer that another leader made during the transfer. The response reports the replica's new position, from which entries may suffice.
+    fn respond_to_other_offer(&self, group: GroupId, incoming: &Incoming, done: bool) {
+        let Some((node, offer)) = incoming.other.take() else { return };
+        let (from, to, number) = (offer.to, offer.from, snapshot_number(offer.get_snapshot()));
+        if done {
+            let mut updated = offer;
+            *updated.mut_snapshot() = incoming.offer.get_snapshot().clone();
+            self.with(group, |replica| {
+                if updated.term >= replica.raw.raft.term && has_entry(replica, incoming.index()) {
+                    step_offer(replica, updated);
+                }
+            });
+        }
+        self.send(node, group, Payload::End(SnapshotEnd { from, to, number, done, damaged: false }));
+    }
+
+    fn send_end(&self, group: GroupId, incoming: &Incoming, done: bool, damaged: bool) {
+        let end = SnapshotEnd { from: incoming.offer.to, to: incoming.offer.from, number: incoming.number, done, damaged };
+        self.send(incoming.node, group, Payload::End(end));
+    }
+
+    fn request_chunk(&self, group: GroupId, incoming: &Incoming, file: u64, position: u64, bytes: usize) {
+        let (from, to, number) = (incoming.offer.to, incoming.offer.from, incoming.number);
+        self.send(incoming.node, group, Payload::Request(SnapshotRequest { from, to, number, file, position, bytes: bytes as u32 }));
+    }
+
+    /// Handles a received snapshot chunk.
+    pub(super) fn on_chunk(&self, group: GroupId, node: NodeId, chunk: SnapshotChunk) {
+        let incoming = self.0.snapshots.borrow().incoming.get(&group).cloned();
+        if let Some(incoming) = incoming.filter(|incoming| (incoming.node, incoming.number) == (node, chunk.number)) {
+            *incoming.chunk.borrow_mut() = Some(chunk);
+            incoming.arrived.notify_one();
+        }
+    }
+
+    /// Sends keepalives for snapshots that are being verified or installed. Called on every tick.
+    pub(super) fn send_snapshot_keepalives(&self) {
+        for (group, incoming) in self.0.snapshots.borrow().incoming.iter().filter(|(_, incoming)| incoming.finishing.get()) {
+            self.request_chunk(*group, incoming, 0, 0, 0);
+        }
+    }
+
+    async fn receive_snapshot(&self, group: GroupId, incoming: &Incoming) -> Result<(), ReceiveError> {
+        let manifest = self.manifest(group, incoming).await?;
+        let mut receiving = self.0.log.receive(group, manifest).await?;
+        let chunk_max = self.0.config.snapshot_chunk_bytes.clamp(BLOCK_BYTES, CHUNK_BYTES_MAX) / BLOCK_BYTES * BLOCK_BYTES;
+        while let Some((file, position, left)) = receiving.wanted() {
+            let bytes = usize::try_from(left).map_or(chunk_max, |left| left.min(chunk_max));
+            let written = match self.fetch_chunk(group, incoming, file as u64 + 1, position, bytes).await {
+                Ok(chunk) => receiving.write(&chunk.data).await.map_err(ReceiveError::Log),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = written {
+                receiving.abandon().await?;
+                return Err(error);
+            }
+        }
+        incoming.finishing.set(true);
+        let received = receiving.finish().await?;
+        self.install_and_restart(group, incoming, received).await
+    }
+
+    async fn manifest(&self, group: GroupId, incoming: &Incoming) -> Result<Manifest, ReceiveError> {
+        let mut bytes = BytesMut::new();
+        loop {
+            let chunk = self.fetch_chunk(group, incoming, 0, bytes.len() as u64, CHUNK_BYTES_MAX).await?;
+            if chunk.len > MANIFEST_BYTES_MAX as u64 || chunk.data.is_empty() {
+                return Err(ReceiveError::Invalid(format!("manifest of {} bytes with a chunk of {} bytes", chunk.len, chunk.data.len())));
+            }
+            bytes.extend_from_slice(&chunk.data);
+            if bytes.len() as u64 >= chunk.len {
+                break;
+            }
+        }
+        let manifest = Manifest::decode(&bytes).map_err(|error| ReceiveError::Invalid(error.to_string()))?;
+        if (manifest.index, manifest.term) != incoming.index() {
+            return Err(ReceiveError::Invalid(format!("it ends with entry {} of term {}", manifest.index, manifest.term)));
+        }
+        Membership::decode(&manifest.members.bytes).map_err(|error| ReceiveError::Invalid(error.to_string()))?;
+        Ok(manifest)
+    }
+
+    /// Fetches a chunk or a prefix of it, retrying until the snapshot timeout.
+    async fn fetch_chunk(&self, group: GroupId, incoming: &Incoming, file: u64, position: u64, bytes: usize) -> Result<SnapshotChunk, ReceiveError> {
+        let rt = &self.0.rt;
+        let since = rt.mono();
+        let mut tries = 0_u64;
+        loop {
+            if self.is_stopping() || incoming.gone.get() || u128::from(rt.mono() - since) > self.snapshot_timeout().as_nanos() {
+                return Err(ReceiveError::Gone);
+            }
+            self.count(|c| c.snapshots_resumed += u64::from(tries > 0));
+            tries += 1;
+            self.request_chunk(group, incoming, file, position, bytes);
+            if let Ok(chunk) = timeout(rt, self.chunk_timeout(), wait_for_chunk(incoming, file, position)).await {
+                let Some(chunk) = chunk else { return Err(ReceiveError::Gone) };
+                let len = chunk.data.len();
+                let fits = (1..=bytes).contains(&len) && (file == 0 || len.is_multiple_of(BLOCK_BYTES));
+                return if fits { Ok(chunk) } else { Err(ReceiveError::Invalid(format!("received {len} bytes, requested {bytes}"))) };
+            }
+        }
+    }
+
+    /// Installs a received snapshot and restarts the replica from it.
+    async fn install_and_restart(&self, group: GroupId, incoming: &Incoming, mut received: Received<R>) -> Result<(), ReceiveError> {
+        let since = self.0.rt.mono();
+        loop {
+            let ready = received.ready().await;
+            received = match self.install(group, incoming, ready) {
+                InstallOutcome::Installed(lsn) => {
+                    self.0.log.synced(lsn).await?;
+                    return self.restart_from_snapshot(group, incoming);
+                }
+                InstallOutcome::Obsolete(received) => return Ok(received.abandon().await?),
+                InstallOutcome::Refused(error, received) => {
+                    received.abandon().await?;
+                    return Err(error.into());
+                }
+                InstallOutcome::Later(received) => received,
+            };
+            if self.is_stopping() || u128::from(self.0.rt.mono() - since) > self.snapshot_timeout().as_nanos() {
+                received.abandon().await?;
+                return Err(ReceiveError::ReplicaUnavailable);
+            }
+            self.0.rt.sleep(self.0.config.tick).await;
+        }
+    }
+
+    fn install(&self, group: GroupId, incoming: &Incoming, ready: Ready<R>) -> InstallOutcome<R> {
+        let mut replicas = self.0.replicas.borrow_mut();
+        let Some(replica) = replicas.get(&group) else { return InstallOutcome::Later(ready.postpone()) };
+        if has_entry(replica, incoming.index()) || replica.is_leader() {
+            return InstallOutcome::Obsolete(ready.postpone());
+        }
+        let mut members = match Membership::decode(&ready.manifest().members.bytes) {
+            Ok(members) => members,
+            Err(error) => return InstallOutcome::Refused(LogError::Replica { group, what: error.to_string() }, ready.postpone()),
+        };
+        members.me = replica.members.me;
+        match self.0.log.install(ready, members.encode()) {
+            Ok(lsn) => {
+                // Messages held until the next sync are dropped.
+                replicas.remove(&group).into_iter().for_each(|mut replica| replica.fail_waiters());
+                InstallOutcome::Installed(lsn)
+            }
+            Err(refused) => match *refused {
+                (error, received) if error.is_retryable() => {
+                    let (Index(entry), Term(term)) = incoming.index();
+                    tracing::debug!(group = group.0, term, entry, node = incoming.node.0, %error, "snapshot installation deferred");
+                    InstallOutcome::Later(received)
+                }
+                (error, received) => InstallOutcome::Refused(error, received),
+            },
+        }
+    }
+
+    /// Reopens the replica once the snapshot is durable.
+    fn restart_from_snapshot(&self, group: GroupId, incoming: &Incoming) -> Result<(), ReceiveError> {
+        if self.is_stopping() {
+            return Err(ReceiveError::ReplicaUnavailable);
+        }
+        let (Index(entry), Term(term)) = incoming.index();
+        if let Err(error) = self.open(group) {
+            tracing::error!(group = group.0, term, entry, node = incoming.node.0, %error, "failed to restart replica from snapshot");
+            self.0.broken.borrow_mut().insert(group, error.to_string());
+            return Err(ReceiveError::Invalid(error.to_string()));
+        }
+        self.count(|c| c.snapshots_installed += 1);
+        tracing::info!(group = group.0, term, entry, node = incoming.node.0, "snapshot installed");
+        if let Some(callback) = &*self.0.on_installed.borrow() {
+            callback(group, incoming.index().0);
+        }
+        self.with(group, |replica| {
+            replica.record_sender(incoming.offer.from, incoming.node);
+            step_offer(replica, incoming.offer.clone());
+        });
+        Ok(())
+    }
+}
+
+/// Waits for the requested chunk. Returns `None` if the sender ended the transfer.
+async fn wait_for_chunk(incoming: &Incoming, file: u64, position: u64) -> Option<SnapshotChunk> {
+    loop {
+        if incoming.gone.get() {
+            return None;
+        }
+        let chunk = incoming.chunk.borrow_mut().take().filter(|chunk| (chunk.file, chunk.position) == (file, position));
+        if chunk.is_some() {
+            return chunk;
+        }
+        incoming.arrived.notified().await;
+    }
+}
+
+/// Returns whether the replica has committed `index` or has an entry with this index and term.
+fn has_entry<R: Rt>(replica: &Replica<R>, (index, term): (Index, Term)) -> bool {
+    let log = &replica.raw.raft.raft_log;
+    index.0 <= log.committed || log.match_term(index.0, term.0)
+}
+
+/// Passes Raft an offer whose last entry is already in the log. Raft acknowledges it and stores nothing.
+fn step_offer<R: Rt>(replica: &mut Replica<R>, mut offer: Message) {
+    let mut conf = replica.members.conf.clone();
+    if !conf.voters.contains(&replica.members.me) {
+        // This replica is not a voter in its own view, so Raft would not respond.
+        conf.voters.push(replica.members.me);
+    }
+    let metadata = offer.mut_snapshot();
+    metadata.data = Bytes::new();
+    metadata.mut_metadata().set_conf_state(conf);
+    debug_assert_eq!(offer.get_msg_type(), MessageType::MsgSnapshot);
+    // A message that Raft rejects has no effect.
+    let _ = replica.with_raft(|raw| raw.step(offer));
+}
