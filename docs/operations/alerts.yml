@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: `rule_files: [alerts.yml]`. What each means and what to do stands in README.md beside this file.
+# Alert rules for Prometheus: `rule_files: [alerts.yml]`. README.md explains each alert.
 #
 # `job` is the scrape job of all nodes of one cluster, `instance` the HTTP address of a node.
 groups:
@@ -10,16 +10,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }}: partitions that nobody leads"
-          description: "The catalog knows {{ $value }} partitions, and the nodes that answer lead fewer. `millpond cluster health` names them."
+          summary: "{{ $labels.job }}: partitions have no leader"
+          description: "The catalog has {{ $value }} partitions, but the reachable nodes lead fewer. `millpond cluster health` lists them."
       - alert: MillpondReplicaLeaderless
         expr: sum by (job, instance) (millpond_replicas_leaderless) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} replicas know no leader"
-          description: "Their partitions cannot be written to from this node's side: too few of their replicas hear each other."
+          summary: "{{ $labels.instance }}: {{ $value }} replicas have no leader"
+          description: "Their partitions cannot be written through this node: too few replicas are connected."
       - alert: MillpondUnderReplicated
         expr: sum by (job, instance) (millpond_partitions_under_replicated) > 0
         for: 5m
@@ -27,30 +27,30 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} partitions lack a replica"
-          description: "A replica of each is missing, silent or more than 1,000 entries behind. One more node lost may cost them their majority."
+          description: "A replica of each is missing, unresponsive or more than 1,000 entries behind. One more node lost may cost them their majority."
       - alert: MillpondReplicaBroken
         expr: sum by (job, instance) (millpond_replicas_broken) > 0
         for: 10m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} replicas take no part any more"
-          description: "What they have on disk cannot be what their group has. They are made anew by themselves where the other replicas are a majority; these are not. The log says why: look for `takes no part any more`."
+          summary: "{{ $labels.instance }}: {{ $value }} replicas are offline"
+          description: "Their data is corrupt or inconsistent, and an automatic rebuild needs a majority of other replicas. Search the log for `replica is offline`."
       - alert: MillpondElectionsFrequent
         expr: sum by (job, instance) (increase(millpond_elections_total[10m])) > 3 * sum by (job, instance) (millpond_replicas) + 10
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: leaders come and go"
-          description: "{{ $value }} elections in ten minutes, more than three for each replica: nodes do not hear each other in time."
+          summary: "{{ $labels.instance }}: frequent leader elections"
+          description: "{{ $value }} elections in ten minutes, more than three for each replica: heartbeats are arriving late."
       - alert: MillpondSnapshotsFail
         expr: sum by (job, instance) (increase(millpond_snapshots_failed_total[15m])) > 3
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: snapshots come to nothing"
+          summary: "{{ $labels.instance }}: snapshot transfers are failing"
           description: "A replica that needs a snapshot does not get it, and stays behind until it does."
   - name: millpond-nodes
     rules:
@@ -68,7 +68,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not hear from node {{ $labels.peer }}"
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}"
           description: "Node {{ $labels.peer }} is down, or the network between the two is."
       - alert: MillpondNoQuorum
         expr: >-
@@ -78,8 +78,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} does not hear from a majority of its cluster"
-          description: "Nothing that needs a majority is done there: partitions stand still, and so does the catalog."
+          summary: "{{ $labels.instance }} cannot reach a majority of its cluster"
+          description: "Partitions and the catalog cannot make progress on this node."
       - alert: MillpondNodeNotReady
         expr: min by (job, instance) (millpond_ready) == 0
         for: 2m
@@ -94,15 +94,15 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} does not know what its cluster knows"
-          description: "It tells clients to come later: it reaches no majority of the catalog's replicas, or it was taken out of the cluster."
+          summary: "{{ $labels.instance }} is catching up on metadata"
+          description: "It rejects clients: it cannot reach a majority of the catalog's replicas, or was removed from the cluster."
       - alert: MillpondClockUncertain
         expr: max by (job, instance) (millpond_clock_uncertain) == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} deletes nothing by its age"
+          summary: "{{ $labels.instance }} has suspended time-based retention"
           description: "No majority of the nodes has answered since it started."
       - alert: MillpondClockWrong
         expr: max by (job, instance) (millpond_clock_error_milliseconds) > 60000
@@ -118,8 +118,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanize1024 }}B wait for node {{ $labels.peer }}"
-          description: "The network to it, or the node, takes less than its partitions are written. Past 32 MiB for a home messages are dropped."
+          summary: "{{ $labels.instance }}: {{ $value | humanize1024 }}B queued for node {{ $labels.peer }}"
+          description: "The peer or its link is slower than the write rate. Messages are dropped beyond 32 MiB per log directory."
   - name: millpond-disks
     rules:
       - alert: MillpondDiskNearlyFull
@@ -137,4 +137,4 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} refuses appends: the disk is full"
-          description: "They are taken again by themselves once there is room."
+          description: "Appends resume automatically once space is free."
