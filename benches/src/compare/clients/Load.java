@@ -17,10 +17,10 @@ import java.util.concurrent.locks.LockSupport;
 import org.HdrHistogram.Histogram;
 
 public abstract class Load {
-    /** What is still on its way at the end is waited for so long. */
+    /** Maximum wait for in-flight records at the end. */
     static final Duration LAST = Duration.ofSeconds(120);
 
-    /** Is told when a record is acknowledged, with null, or why it is not. */
+    /** Callback for a sent record: null if it was acknowledged, otherwise the error. */
     interface Done {
         void with(Throwable error);
     }
@@ -62,7 +62,7 @@ public abstract class Load {
     /** Connections are there before the clock runs. */
     abstract void connect() throws Exception;
 
-    /** Sends a record to a partition; waits only where the client has no room for it. */
+    /** Sends a record to a partition; blocks only if the client's buffer is full. */
     abstract void send(int partition, byte[] value, Done done) throws Exception;
 
     /** Hands what is written from now on to `received`, until it is over; says when it is ready. */

@@ -20,7 +20,7 @@ public class NatsLoad extends Load {
     /** Records without an ack at most: this client has no bound of its own; that of the one for Go is 4,000. */
     private static final int UNACKED_MAX = 4000;
 
-    private final Semaphore room = new Semaphore(UNACKED_MAX);
+    private final Semaphore permits = new Semaphore(UNACKED_MAX);
     private final String[] subjects;
     private Connection connection;
     private JetStream stream;
@@ -37,7 +37,7 @@ public class NatsLoad extends Load {
 
     @Override
     void connect() throws Exception {
-        // An ack is waited for as long as it takes: by default this client gives up what was not answered within seconds.
+        // Wait indefinitely for acks: by default this client times out within seconds.
         Options patient = new Options.Builder().server("nats://" + args.get("at")).requestCleanupInterval(LAST).build();
         connection = Nats.connect(patient);
         stream = connection.jetStream(JetStreamOptions.builder().requestTimeout(LAST).build());
@@ -45,9 +45,9 @@ public class NatsLoad extends Load {
 
     @Override
     void send(int partition, byte[] value, Done done) throws Exception {
-        room.acquire();
+        permits.acquire();
         stream.publishAsync(subjects[partition], value).whenComplete((ack, error) -> {
-            room.release();
+            permits.release();
             done.with(error);
         });
     }
@@ -71,7 +71,7 @@ public class NatsLoad extends Load {
     @Override
     void close() throws Exception {
         // All of it is there once every ack is.
-        room.tryAcquire(UNACKED_MAX, LAST.toMillis(), TimeUnit.MILLISECONDS);
+        permits.tryAcquire(UNACKED_MAX, LAST.toMillis(), TimeUnit.MILLISECONDS);
     }
 
     @Override

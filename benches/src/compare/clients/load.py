@@ -1,7 +1,7 @@
 """Load by librdkafka: as fast as it can, or so many records a second with a reader beside it.
 
 Arguments are NAME=VALUE. Says `measuring` and `measured` when the window begins and ends, then its figures as JSON. Latency at a rate is
-from the moment at which a record was due. As fast as it can, every SAMPLE-th record alone is followed to its ack, so that Python is not
+from the moment at which a record was due. As fast as it can, only every SAMPLE-th record is followed to its ack, so that Python is not
 what is measured; the others of its partition went before it, or come with the next one.
 """
 
@@ -15,7 +15,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition, libversion, vers
 
 # Has no factor in common with usual numbers of partitions, so that every partition has its samples.
 SAMPLE = 17
-# What is still on its way at the end is waited for so long, in seconds.
+# Maximum wait for in-flight records at the end, in seconds.
 LAST_S = 120
 
 

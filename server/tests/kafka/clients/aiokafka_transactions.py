@@ -45,7 +45,7 @@ async def poll(c, millis=100, most=None):
     return [message for some in (await c.getmany(timeout_ms=millis, max_records=most)).values() for message in some]
 
 
-async def settle(parts):
+async def wait_until_stable(parts):
     """Waits until no transaction is open: a commit is answered before all partitions have its marker."""
     async with consumer(COMMITTED) as one, consumer(UNCOMMITTED) as other:
 
@@ -86,11 +86,11 @@ async def visibility():
         else:
             await p.flush()
             await p.abort_transaction()
-    await settle(parts)
+    await wait_until_stable(parts)
     assert await read(COMMITTED, parts) == committed
     assert await read(UNCOMMITTED, parts) == sent
 
-    # Nobody reads past an open one who reads what is committed.
+    # A read_committed consumer stops at the first open transaction.
     async with consumer(COMMITTED) as patient, consumer(UNCOMMITTED) as hasty, AIOKafkaProducer(bootstrap_servers=server) as plain:
         at = (await hasty.end_offsets(parts))[parts[0]]
         assert at == TRANSACTIONS * 4, "a marker has an offset, as a record has"
@@ -132,7 +132,7 @@ async def fencing():
     await second.send_and_wait(topic, b"kept", partition=0)
     await second.commit_transaction()
     await second.stop()
-    await settle(parts)
+    await wait_until_stable(parts)
     assert await read(COMMITTED, parts) == [["kept"], [], []]
     assert await read(UNCOMMITTED, parts) == [["lost", "kept"], [], []]
 
@@ -147,7 +147,7 @@ async def offsets():
         for part in range(PARTITIONS):
             await p.send(topic, b"%d" % n, partition=part)
     await p.commit_transaction()
-    await settle(parts)
+    await wait_until_stable(parts)
     at = dict.fromkeys(parts, 0)
     # The second one reads on where the first one has ended.
     for up_to in [each * PARTITIONS // 2, each * PARTITIONS]:
@@ -185,7 +185,7 @@ async def offsets():
                 turn += 1
     await p.stop()
     assert at == dict.fromkeys(parts, each)
-    await settle(outs)
+    await wait_until_stable(outs)
     assert await read(COMMITTED, outs) == [[f"did {n}" for n in range(each)]] * PARTITIONS
     assert sum(len(some) for some in await read(UNCOMMITTED, outs)) > each * PARTITIONS
 

@@ -1,4 +1,4 @@
-"""Consumers of librdkafka that assign their own partitions, by both group protocols: they commit when told to, by themselves, and within transactions."""
+"""Consumers of librdkafka that assign their own partitions, by both group protocols: they commit explicitly, automatically, and within transactions."""
 
 import sys
 import time

@@ -1,7 +1,7 @@
 """librdkafka of today through confluent-kafka: topics, an idempotent producer, and a group that grows, shrinks and comes back.
 
 Its members share out among themselves in the way that is given; or the server does, if the sort of group is given, too: `consumer`. Then it is said when the server may
-be killed and started anew in between.
+be killed and restarted in between.
 """
 
 import sys
@@ -15,7 +15,7 @@ by_server = sys.argv[3:] == ["consumer"]
 topic, group = f"confluent-{strategy}", f"group-{strategy}"
 PARTITIONS, RECORDS = 6, 600
 NOW = int(time.time() * 1000) - 3_600_000
-# What a client says while the server is started anew.
+# Client errors expected while the server is restarted.
 PASSING = {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE} if by_server else set()
 
 
@@ -79,7 +79,7 @@ two = [consumer(), consumer()]
 for c in two:
     c.subscribe([topic])
 if by_server:
-    # It waits for nobody: who comes first has everything, until the other one comes.
+    # No initial delay: the first member owns all partitions until the second joins.
     poll(two, lambda _: spread(two))
 for n in range(RECORDS):
     producer.produce(topic, key=f"key-{n % 60}", value=str(n), timestamp=NOW + n)
@@ -112,13 +112,13 @@ if by_server:
     messages = poll(three, lambda all: len(all) == 1, 90)
     reader = next(c for c, parts in zip(three, had) if messages[0].partition() in [p.partition for p in parts])
     reader.commit(messages[0], asynchronous=False)
-    assert [c.assignment() for c in three] == had, "nobody was disturbed"
+    assert [c.assignment() for c in three] == had, "assignments are unchanged"
     assert sorted(m.member_id for m in described().members) == sorted(m.member_id for m in before.members)
     RECORDS += 1
 for c in three:
     c.close()
 
-# Whoever comes back goes on where the group was.
+# A returning member resumes from the committed offsets.
 for n in range(RECORDS, RECORDS + 50):
     producer.produce(topic, key=f"key-{n}", value=str(n), timestamp=NOW + n)
 assert producer.flush(60) == 0
@@ -138,7 +138,7 @@ again = poll([reader], lambda all: len(all) == 50)
 assert sorted(int(m.value()) for m in again) == list(range(RECORDS, RECORDS + 50))
 reader.close()
 
-# Operators look at positions, set them and delete the group.
+# Operators list committed offsets, set them and delete the group.
 kept = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(30)
 assert sum(t.offset for t in kept.topic_partitions) == RECORDS + 50
 back = ConsumerGroupTopicPartitions(group, [TopicPartition(topic, 0, 3)])

@@ -1,4 +1,4 @@
-"""Epochs of leaders, as librdkafka has them (KIP-320): says who leads, reads on once it is told that this node is gone, and goes on from positions of the epoch before."""
+"""Leader epochs with librdkafka (KIP-320): prints the leader, reads on once the test signals that this node is gone, and goes on from positions of the epoch before."""
 
 import sys
 import time
@@ -63,7 +63,7 @@ sys.stdin.readline()
 write(RECORDS)
 later = read(first, RECORDS)
 assert later == sorted(later) and later[-1] > epochs[-1], (epochs[-1], later)
-# Whoever goes on from the position asks first where its epoch has ended.
+# A consumer that resumes from the offset first looks up the end of its epoch.
 second = consumer()
 second.assign([TopicPartition(topic, 0)])
 assert read(second, RECORDS) == later

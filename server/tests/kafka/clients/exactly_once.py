@@ -1,6 +1,6 @@
 """Records that are taken from one topic to another in transactions, while a node is killed: each of them arrives once, and in order.
 
-Says when a third of them is done, and goes on meanwhile, up to two thirds, until it is told that the node is gone. Its topics have as many replicas as is given last,
+Reports when a third of them is done, and goes on meanwhile, up to two thirds, until the test signals that the node is gone. Its topics have as many replicas as is given last,
 or three.
 """
 
@@ -33,7 +33,7 @@ SETTINGS = {"bootstrap.servers": servers, "isolation.level": "read_committed", "
 
 dice = random.Random(tag)
 parts = [TopicPartition(source, n) for n in range(PARTITIONS)]
-told, changes, stuck, counts = False, [], [], {"committed": 0, "aborted": 0, "failed": 0, "producers": 0}
+signalled, changes, stuck, counts = False, [], [], {"committed": 0, "aborted": 0, "failed": 0, "producers": 0}
 
 
 def again(what, within=60):
@@ -75,7 +75,7 @@ def rewind():
 
 
 def send_offsets(positions):
-    """In a thread: when its coordinator goes away, librdkafka may wait for it in vain, and longer than it is told to (its issues 5456 and 5511)."""
+    """In a thread: when its coordinator goes away, librdkafka may wait for it in vain, and beyond its timeout (its issues 5456 and 5511)."""
     sender, failed, member = producer, [], consumer.consumer_group_metadata()
 
     def send():
@@ -127,7 +127,7 @@ def move(messages):
         else:
             abort()
         rewind()
-        # Whether it was committed is what the positions say.
+        # The committed offsets show whether the transaction committed.
         return None
 
 
@@ -156,9 +156,9 @@ while done < RECORDS:
     if not said and done >= RECORDS // 3:
         print("go", flush=True)
         said = True
-    if said and not told:
+    if said and not signalled:
         wait = None if done >= RECORDS * 2 // 3 else 0
-        told = bool(select.select([sys.stdin], [], [], wait)[0])
+        signalled = bool(select.select([sys.stdin], [], [], wait)[0])
     before, messages = len(changes), []
     for message in consumer.consume(BATCH, 0.2):
         if not message.error():
@@ -166,7 +166,7 @@ while done < RECORDS:
         else:
             assert message.error().retriable() or message.error().code() in LATER, message.error()
     if len(changes) != before:
-        # It was shared out anew: who has the partitions now reads on from what is committed.
+        # After a rebalance the new owner resumes from the committed offsets.
         rewind()
     elif messages:
         moved = move(messages)

@@ -1,6 +1,6 @@
 """A group that is at work while the node that looks after it is killed: a classic one, or one of the sort that is given.
 
-Says which one that is, goes on once it is told that it is gone, and asserts that nothing was lost or read twice, and that nobody shared out anew.
+Prints which one that is, goes on once the test signals that it is gone, and asserts that nothing was lost or read twice, and that no rebalance happened.
 """
 
 import select
@@ -98,7 +98,7 @@ send(1000)
 assert producer.flush(60) == 0
 wait("everything is read", lambda: len(set(seen)) == sent)
 assert len(seen) == sent, f"{len(seen) - sent} were read twice"
-assert len(changes) == before, f"it was shared out anew: {changes}"
+assert len(changes) == before, f"unexpected rebalance: {changes}"
 described = admin.describe_consumer_groups([group])[group].result(30)
 assert sorted(m.member_id for m in described.members) == members, "they are the same"
 stop.set()

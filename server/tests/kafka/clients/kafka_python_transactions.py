@@ -44,7 +44,7 @@ def poll(c, millis=100):
     return [message for some in c.poll(timeout_ms=millis).values() for message in some]
 
 
-def settle(parts):
+def wait_until_stable(parts):
     """Waits until no transaction is open: a commit is answered before all partitions have its marker."""
     readers = [consumer(COMMITTED), consumer(UNCOMMITTED)]
     until(f"a transaction stays open in {parts}", lambda: readers[0].end_offsets(parts) == readers[1].end_offsets(parts))
@@ -92,11 +92,11 @@ def visibility():
         else:
             p.flush(30)
             p.abort_transaction()
-    settle(parts)
+    wait_until_stable(parts)
     assert read(COMMITTED, parts) == committed
     assert read(UNCOMMITTED, parts) == sent
 
-    # Nobody reads past an open one who reads what is committed.
+    # A read_committed consumer stops at the first open transaction.
     patient, hasty = consumer(COMMITTED), consumer(UNCOMMITTED)
     at = hasty.end_offsets(parts)[parts[0]]
     assert at == TRANSACTIONS * 4, "a marker has an offset, as a record has"
@@ -134,7 +134,7 @@ def fencing():
     second.send(topic, b"kept", partition=0)
     second.commit_transaction()
     second.close()
-    settle(parts)
+    wait_until_stable(parts)
     assert read(COMMITTED, parts) == [["kept"], [], []]
     assert read(UNCOMMITTED, parts) == [["lost", "kept"], [], []]
 
@@ -149,7 +149,7 @@ def offsets():
         for part in range(PARTITIONS):
             p.send(topic, b"%d" % n, partition=part)
     p.commit_transaction()
-    settle(parts)
+    wait_until_stable(parts)
     at = dict.fromkeys(parts, 0)
 
     def committed(c):
@@ -185,7 +185,7 @@ def offsets():
         c.close()
     p.close()
     assert at == dict.fromkeys(parts, each)
-    settle(outs)
+    wait_until_stable(outs)
     assert read(COMMITTED, outs) == [[f"did {n}" for n in range(each)]] * PARTITIONS
     assert sum(len(some) for some in read(UNCOMMITTED, outs)) > each * PARTITIONS
 

@@ -1,4 +1,4 @@
-"""Members of a classic group leave right before the server is restarted: nobody waits for them afterwards."""
+"""Members of a classic group leave right before the server is restarted: the group does not wait for them afterwards."""
 
 import sys
 import time
@@ -29,7 +29,7 @@ def owner(consumers, within=60):
             c.poll(0.05)
             if c.assignment():
                 return c
-        assert time.monotonic() < end, f"nobody has the partition after {within} s"
+        assert time.monotonic() < end, f"the partition is unassigned after {within} s"
 
 
 last = consumer("last")

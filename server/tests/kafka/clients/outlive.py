@@ -6,7 +6,7 @@ outlive.py CLIENT SERVERS        CLIENT is confluent, kafka_python, kafka_python
 kafka-python (3.0.12) writes in transactions as kafka_python_tx alone: once a node goes away in the middle of one, it may keep what is queued and send nothing any more, though all
 its requests were answered ("Nodes with data ready to send: {1, 2}", "Created 0 produce requests", again and again).
 
-Says "go" when it is at work, and comes to its end once it is told to.
+Prints "go" once running, and stops on the test's signal.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ import traceback
 
 client, servers = sys.argv[1], sys.argv[2]
 topic, tx_topic, group, PARTITIONS, REPLICAS = f"outlive-{client}", f"outlive-{client}-tx", f"outlive-{client}", 6, 3
-# Records of one transaction, of which every third is given up; and how long everything may take at the end, in seconds.
+# Records of one transaction, of which every third is aborted; and how long everything may take at the end, in seconds.
 EACH, PATIENCE = 10, 60
 EVERY = 0.01
 
@@ -112,7 +112,7 @@ class Confluent:
             except self.ck.KafkaException as error:
                 if not error.args[0].txn_requires_abort():
                     raise
-                # It did not take effect, or it could not be given up.
+                # It did not take effect, or it could not be aborted.
                 self.again(lambda: producer.abort_transaction(30))
                 return False
 

@@ -1,4 +1,4 @@
-"""A client that stands in a rack: says when it has read the half, goes on once it is told that the node of its rack is gone, and has all records once."""
+"""A client with a rack id: reports when it has read the half, goes on once the test signals that the node of its rack is gone, and has all records once."""
 
 import sys
 import time

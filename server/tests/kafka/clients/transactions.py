@@ -48,7 +48,7 @@ def until(what, done, within=30):
         time.sleep(0.02)
 
 
-def settle(topic, partitions=PARTITIONS):
+def wait_until_stable(topic, partitions=PARTITIONS):
     """Waits until no transaction is open: a commit is answered before all partitions have its marker."""
     until(f"a transaction stays open in {topic}", lambda: ends(topic, COMMITTED, partitions) == ends(topic, UNCOMMITTED, partitions))
 
@@ -119,7 +119,7 @@ def visibility():
             p.abort_transaction(30)
         else:
             p.commit_transaction(30)
-    settle(topic)
+    wait_until_stable(topic)
     assert values(topic, COMMITTED) == committed
     assert values(topic, UNCOMMITTED) == sent
     # A marker has an offset, as a record has.
@@ -131,7 +131,7 @@ def visibility():
     p.abort_transaction(30)
     assert ends(topic, UNCOMMITTED) == {n: 33 for n in range(PARTITIONS)}
 
-    # Nobody reads past an open one who reads what is committed.
+    # A read_committed consumer stops at the first open transaction.
     p.begin_transaction()
     for value in ["open 1", "open 2"]:
         p.produce(topic, value, partition=0)
@@ -150,7 +150,7 @@ def visibility():
     assert [m.value() for m in some(patient, 3, 30)] == [b"open 1", b"open 2", b"later"]
     for c in [patient, hasty]:
         c.close()
-    settle(topic)
+    wait_until_stable(topic)
     assert ends(topic, COMMITTED) == {0: 38, 1: 33, 2: 33}
 
 
@@ -181,13 +181,13 @@ def fencing():
     third.begin_transaction()
     third.produce(topic, "third")
     third.commit_transaction(30)
-    settle(topic, 1)
+    wait_until_stable(topic, 1)
     assert values(topic, COMMITTED, 1)[0] == ["first", "second", "third"]
     assert values(topic, UNCOMMITTED, 1)[0] == ["first", "lost 1", "second", "lost 3", "third"]
 
 
 def committed(c, topic, partitions):
-    """What is committed, once no transaction has more of it open."""
+    """Returns the committed offsets once no transaction has any pending."""
     return {part.partition: part.offset for part in c.committed([TopicPartition(topic, n) for n in range(partitions)], 30) if part.offset >= 0}
 
 
@@ -237,7 +237,7 @@ def offsets(protocol):
         else:
             assert p.flush(30) == 0
             p.abort_transaction(30)
-    settle(topic, 2)
+    wait_until_stable(topic, 2)
 
     def member():
         c = consumer(COMMITTED, **{"group.id": f"{tag}-{protocol}", "group.protocol": protocol})
@@ -250,7 +250,7 @@ def offsets(protocol):
     work(first, p, topic, out, at, last + each // 2)
     gone = first.consumer_group_metadata()
     first.close()
-    # Who has left the group commits nothing in it any more.
+    # A member that left the group can no longer commit.
     p.begin_transaction()
     p.produce(out, "too late", partition=0)
     error = failed(lambda: p.send_offsets_to_transaction([TopicPartition(topic, 0, 0)], gone, 30))
@@ -262,7 +262,7 @@ def offsets(protocol):
     work(second, p, topic, out, at, 2 * last)
     assert at == {0: last, 1: last}
     second.close()
-    settle(out, 2)
+    wait_until_stable(out, 2)
     wanted = [f"did {n}" for n in range(each)]
     assert values(out, COMMITTED, 2) == {0: wanted, 1: wanted}
     assert sum(len(some) for some in values(out, UNCOMMITTED, 2).values()) > 2 * each
@@ -286,7 +286,7 @@ def many():
         else:
             assert p.flush(30) == 0
             p.abort_transaction(30)
-    settle(topic)
+    wait_until_stable(topic)
     for some in read(topic, COMMITTED).values():
         for key, value in some:
             found.setdefault(key, []).append(value)

@@ -8,7 +8,7 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** What operators do with Apache Kafka's own client: settings, more partitions, fewer records, and which brokers there are. */
+/** Admin operations with Apache Kafka's own client: settings, adding partitions, deleting records, listing brokers. */
 public class Administration {
     static void check(boolean holds, String what) {
         if (!holds) throw new AssertionError(what);
@@ -39,8 +39,8 @@ public class Administration {
             Uuid id = made.topicId("administered").get();
             check(!id.equals(Uuid.ZERO_UUID) && id.equals(admin.describeTopics(List.of("administered")).allTopicNames().get().get("administered").topicId()), "it has the id " + id);
             check(made.numPartitions("administered").get() == 2 && made.replicationFactor("administered").get() == 1, "as it was asked for");
-            Config told = made.config("administered").get();
-            check(told.get("retention.ms").value().equals("3600000") && !told.get("retention.ms").isDefault() && told.get("segment.bytes").isDefault(), told.toString());
+            Config returned = made.config("administered").get();
+            check(returned.get("retention.ms").value().equals("3600000") && !returned.get("retention.ms").isDefault() && returned.get("segment.bytes").isDefault(), returned.toString());
             refused(admin.createTopics(List.of(topic)).all(), TopicExistsException.class);
 
             ConfigResource at = new ConfigResource(ConfigResource.Type.TOPIC, "administered");
@@ -97,7 +97,7 @@ public class Administration {
         } catch (ExecutionException e) {
             check(e.getCause() instanceof InvalidTopicException, e.getCause().toString());
         }
-        check(System.nanoTime() - begun < 20_000_000_000L, "the producer gives up at once");
+        check(System.nanoTime() - begun < 20_000_000_000L, "the producer fails immediately");
         refused(admin.createTopics(List.of(new NewTopic("no topic", 1, (short) 1))).all(), InvalidTopicException.class);
         refused(admin.createTopics(List.of(new NewTopic("elsewhere", Map.of(0, List.of(99))))).all(), InvalidReplicaAssignmentException.class);
         NewTopic assigned = new NewTopic("assigned", Map.of(0, List.of(1), 1, List.of(1)));

@@ -8,7 +8,7 @@ import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.resource.*;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Users who show certificates: one who may do everything lets another one write, by the name that Java reads in her certificate, and nobody else. */
+/** Client certificates: a super user grants Write to one principal, named as Java formats its subject. */
 public class Certified {
     static void write(Properties p, String topic) throws Exception {
         try (Producer<String, String> producer = new KafkaProducer<>(p, new StringSerializer(), new StringSerializer())) {

@@ -8,7 +8,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * Epochs of leaders, as Apache Kafka's own client has them (KIP-320). Says who leads, reads on once it is told that this node is gone, and is told that nothing
+ * Leader epochs with Apache Kafka's Java client (KIP-320). Prints the leader, reads on once the test signals that this node is gone, and checks that nothing
  * it has read was cut, or where it was.
  */
 public class Epochs {
@@ -65,7 +65,7 @@ public class Epochs {
             check(committed.offset() == RECORDS && committed.leaderEpoch().equals(Optional.of(first)), "with the epoch of the last record: " + committed);
             for (OffsetSpec spec : List.of(OffsetSpec.earliest(), OffsetSpec.forTimestamp(0), OffsetSpec.maxTimestamp(), OffsetSpec.latest())) {
                 int epoch = admin.listOffsets(Map.of(at, spec)).partitionResult(at).get().leaderEpoch().orElse(-1);
-                // The end has the epoch of whoever leads, and another one may by now; a record has its own.
+                // The end has the epoch of the current leader, which may have changed; a record has its own.
                 boolean right = spec instanceof OffsetSpec.LatestSpec ? epoch >= first
                     : spec instanceof OffsetSpec.MaxTimestampSpec ? epochs.contains(epoch) : epoch == epochs.get(0);
                 check(right, spec.getClass().getSimpleName() + ": " + epoch + " where the records have " + epochs);
@@ -73,24 +73,24 @@ public class Epochs {
             System.out.println(admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic).partitions().get(0).leader().id());
             System.in.read();
 
-            // Whoever was at work reads on.
+            // A running consumer continues.
             write(producer, RECORDS, RECORDS);
             epochs = read(consumer, RECORDS, RECORDS);
             int second = epochs.get(RECORDS - 1);
             check(second > first && new ArrayList<>(new TreeSet<>(epochs)).get(0) >= first, second + " follows " + first + ": " + epochs);
             int begins = RECORDS + (int) epochs.stream().filter(epoch -> epoch == first).count();
-            // So does whoever goes on from a position of the epoch before: it asks first where that has ended.
+            // So does one that resumes in the previous epoch: it first looks up that epoch's end.
             try (Consumer<String, String> next = consumer()) {
                 next.assign(List.of(at));
                 check(new TreeSet<>(read(next, RECORDS, RECORDS)).last() == second, "it has read all");
                 next.commitSync();
                 check(next.committed(Set.of(at)).get(at).leaderEpoch().equals(Optional.of(second)), "the position has the later epoch");
-                // A position that its epoch never had is not read from: whoever was there has read what was cut since.
+                // A position beyond the end of its epoch is reported as log truncation.
                 next.seek(at, new OffsetAndMetadata(begins + 1, Optional.of(first), ""));
                 try {
                     long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(60);
                     while (System.nanoTime() < end) next.poll(Duration.ofMillis(100));
-                    throw new AssertionError("it was never told of what was cut");
+                    throw new AssertionError("log truncation was not reported");
                 } catch (LogTruncationException cut) {
                     check(cut.divergentOffsets().get(at).offset() == begins, begins + " is the end of the epoch: " + cut.divergentOffsets());
                 }
@@ -100,8 +100,8 @@ public class Epochs {
             admin.createTopics(List.of(new NewTopic(topic, 1, (short) 3))).all().get();
             write(producer, 0, RECORDS);
             consumer.seek(at, 0);
-            int anew = read(consumer, 0, RECORDS).get(RECORDS - 1);
-            check(anew > 0, "it has an epoch: " + anew);
+            int newEpoch = read(consumer, 0, RECORDS).get(RECORDS - 1);
+            check(newEpoch > 0, "it has an epoch: " + newEpoch);
         }
     }
 }

@@ -11,7 +11,7 @@ import org.apache.kafka.common.serialization.*;
 /**
  * Apache Kafka's own client: topics, an idempotent producer, and groups that grow, shrink, come back, and have members by name. Their members share out among
  * themselves in the way that is given; or the server does, if the sort of group is given, too: consumer. Then it is said when the server may be killed and
- * started anew in between.
+ * restarted in between.
  */
 public class Groups {
     static final int PARTITIONS = 6, RECORDS = 600;
@@ -62,7 +62,7 @@ public class Groups {
         }
     }
 
-    /** What members know of the group: their epochs. */
+    /** Returns the members' epochs. */
     static Map<String, Integer> epochs(ConsumerGroupDescription d) {
         Map<String, Integer> all = new TreeMap<>();
         for (MemberDescription m : d.members()) all.put(m.consumerId(), m.memberEpoch().orElse(-1));
@@ -91,7 +91,7 @@ public class Groups {
         try (Admin closed = admin; Producer<String, String> producer = new KafkaProducer<>(p, new StringSerializer(), new StringSerializer())) {
             admin.createTopics(List.of(new NewTopic(topic, PARTITIONS, (short) 1))).all().get();
             List<Consumer<String, String>> all = new ArrayList<>(List.of(consumer(), consumer()));
-            // It waits for nobody: who comes first has everything, until the other one comes.
+            // No initial delay: the first member owns all partitions until the second joins.
             if (byServer) poll(all, v -> spread(all));
             for (int n = 0; n < RECORDS; n++) producer.send(new ProducerRecord<>(topic, null, NOW + n, "key-" + n % 60, "" + n));
             producer.flush();
@@ -114,7 +114,7 @@ public class Groups {
                 System.in.read();
                 poll(all, v -> true);
                 check(epochs(described(all)).equals(epochs(d)), epochs(described(all)) + " of " + epochs(d));
-                for (Consumer<String, String> c : all) check(had.contains(c.assignment()), "nobody was disturbed");
+                for (Consumer<String, String> c : all) check(had.contains(c.assignment()), "assignments are unchanged");
                 for (Consumer<String, String> c : all) c.commitSync();
             }
             for (Consumer<String, String> c : all) c.close();

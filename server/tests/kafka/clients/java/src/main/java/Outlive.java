@@ -19,7 +19,7 @@ import org.apache.kafka.common.serialization.*;
 /**
  * Kafka's own client at all that it can do while nodes are killed: it makes topics, writes, reads in a group that members join and leave, writes in transactions, and
  * replays from an offset and from a time. Nothing that was acknowledged is lost, and what was to come once comes once. Says "go" when it is at work, and comes to its
- * end once it is told to. With "consumer" as its second argument, groups are of the sort of KIP-848.
+ * end on the test's signal. With "consumer" as its second argument, groups are of the sort of KIP-848.
  */
 public class Outlive {
     static final int PARTITIONS = 6, EACH = 10;

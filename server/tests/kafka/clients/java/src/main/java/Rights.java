@@ -12,7 +12,7 @@ import org.apache.kafka.common.quota.*;
 import org.apache.kafka.common.resource.*;
 import org.apache.kafka.common.serialization.*;
 
-/** A user who may do everything gives rights to another one and takes them back; what that one may not do, she is told as Kafka tells it. */
+/** A super user grants and revokes another user's permissions; denials return Kafka's errors. */
 public class Rights {
     interface Step {
         void run() throws Exception;
@@ -40,7 +40,7 @@ public class Rights {
         return new AclBinding(new ResourcePattern(type, name, pattern), new AccessControlEntry("User:alice", "*", operation, permission));
     }
 
-    /** What is changed at one node is heard of at the others soon. */
+    /** Retries until a change on one node has reached the others. */
     static void soon(Step step) throws Exception {
         for (long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(30); ; Thread.sleep(50)) {
             try {
@@ -112,9 +112,9 @@ public class Rights {
                     for (Producer<String, String> each : List.of(writer, others)) each.send(new ProducerRecord<>("granted", 0, "key", "x".repeat(8000))).get();
                     if (throttled(writer) == 0) throw new IllegalStateException("she is not throttled");
                 });
-                if (throttled(others) != 0) throw new IllegalStateException("somebody else is throttled");
+                if (throttled(others) != 0) throw new IllegalStateException("another user is throttled");
             }
-            // What is taken back, and what is forbidden beside what lets, holds at once for who is connected.
+            // Revocations and Deny ACLs apply immediately to open connections.
             all.createAcls(List.of(rule(ResourceType.TOPIC, "granted", PatternType.LITERAL, AclOperation.WRITE, AclPermissionType.DENY))).all().get();
             soon(() -> refused(TopicAuthorizationException.class, () -> writer.send(new ProducerRecord<>("granted", "forbidden")).get()));
             if (all.deleteAcls(List.of(AclBindingFilter.ANY)).all().get().size() != 4) throw new IllegalStateException("there were four rules");

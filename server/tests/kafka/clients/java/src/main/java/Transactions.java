@@ -63,7 +63,7 @@ public class Transactions {
         for (long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(seconds); !done.call(); Thread.sleep(20)) check(System.nanoTime() < end, what);
     }
 
-    /** What it throws, or what that was caused by. */
+    /** Returns the thrown exception or its cause. */
     static Throwable failed(Callable<?> what) {
         try {
             what.call();
@@ -99,7 +99,7 @@ public class Transactions {
     }
 
     /** Waits until no transaction is open: a commit is answered before all partitions have its marker. */
-    static void settle(Collection<TopicPartition> parts) throws Exception {
+    static void waitUntilStable(Collection<TopicPartition> parts) throws Exception {
         until("a transaction stays open in " + parts, 30, () -> ends(COMMITTED, parts).equals(ends(UNCOMMITTED, parts)));
     }
 
@@ -143,14 +143,14 @@ public class Transactions {
                     if (round != 1) committed.get(n % PARTITIONS).add(value);
                 }
                 if (round == 1) {
-                    // What is not sent yet is dropped by an abort.
+                    // An abort drops unsent records.
                     p.flush();
                     p.abortTransaction();
                 } else {
                     p.commitTransaction();
                 }
             }
-            settle(parts);
+            waitUntilStable(parts);
             same(read(COMMITTED, parts), committed);
             same(read(UNCOMMITTED, parts), sent);
             // A marker has an offset, as a record has.
@@ -162,7 +162,7 @@ public class Transactions {
             p.abortTransaction();
             for (TopicPartition part : parts) same(end(UNCOMMITTED, part), 33L);
 
-            // Nobody reads past an open one who reads what is committed.
+            // A read_committed consumer stops at the first open transaction.
             TopicPartition part = parts.get(0);
             p.beginTransaction();
             send(p, part, "open 1", "open 2");
@@ -182,7 +182,7 @@ public class Transactions {
                 p.commitTransaction();
                 same(poll(c, 3, 30_000), List.of("open 1", "open 2", "later"));
             }
-            settle(parts);
+            waitUntilStable(parts);
             same(end(COMMITTED, part), 38L);
             same(read(COMMITTED, parts).get(0).size(), 23);
         }
@@ -222,7 +222,7 @@ public class Transactions {
         send(third, part, "third");
         third.commitTransaction();
         third.close();
-        settle(List.of(part));
+        waitUntilStable(List.of(part));
         same(read(COMMITTED, List.of(part)).get(0), List.of("first", "second", "third"));
         same(read(UNCOMMITTED, List.of(part)).get(0), List.of("first", "lost 1", "second", "lost 3", "third"));
     }
@@ -233,7 +233,7 @@ public class Transactions {
         return c;
     }
 
-    /** What is committed, once no transaction has more of it open. */
+    /** Returns the committed offsets once no transaction has any pending. */
     static Map<TopicPartition, Long> committed(Consumer<String, String> c, Collection<TopicPartition> parts) {
         Map<TopicPartition, Long> all = new HashMap<>();
         c.committed(new HashSet<>(parts), Duration.ofSeconds(30)).forEach((part, at) -> {
@@ -298,7 +298,7 @@ public class Transactions {
             }
         }
         for (int n = 0; n < each; n++) wanted.add("did " + n);
-        settle(parts);
+        waitUntilStable(parts);
         // Those that are never seen, and their marker, come before.
         long last = 2 * each + 1;
         Map<TopicPartition, Long> at = new HashMap<>();
@@ -307,7 +307,7 @@ public class Transactions {
             work(first, p, parts, out, at, last + each / 2);
             ConsumerGroupMetadata gone = first.groupMetadata();
             first.close();
-            // Who has left the group commits nothing in it any more.
+            // A member that left the group can no longer commit.
             p.beginTransaction();
             send(p, outs.get(0), "too late");
             Throwable e = failed(call(() -> p.sendOffsetsToTransaction(Map.of(parts.get(0), new OffsetAndMetadata(0)), gone)));
@@ -322,7 +322,7 @@ public class Transactions {
             same(poll(c, 1, 500), List.of());
             same(at, Map.of(parts.get(0), last, parts.get(1), last));
         }
-        settle(outs);
+        waitUntilStable(outs);
         same(read(COMMITTED, outs), List.of(wanted, wanted));
         check(read(UNCOMMITTED, outs).stream().mapToInt(List::size).sum() > 2 * each, "nothing was aborted");
     }
@@ -333,7 +333,7 @@ public class Transactions {
         p.beginTransaction();
         send(p, part, "in time");
         p.commitTransaction();
-        settle(List.of(part));
+        waitUntilStable(List.of(part));
         p.beginTransaction();
         send(p, part, "for nobody");
         p.flush();
@@ -352,7 +352,7 @@ public class Transactions {
             send(next, part, "again");
             next.commitTransaction();
         }
-        settle(List.of(part));
+        waitUntilStable(List.of(part));
         same(read(COMMITTED, List.of(part)).get(0), List.of("in time", "again"));
     }
 
@@ -379,7 +379,7 @@ public class Transactions {
         p.beginTransaction();
         send(p, two.get(0), "one", "two");
         p.commitTransaction();
-        settle(two);
+        waitUntilStable(two);
         until("it is complete", 30, () -> described(id).state() == TransactionState.COMPLETE_COMMIT);
         same(described(id).topicPartitions(), Set.of());
         check(writers(two.get(0)).size() == 1 && writers(two.get(0)).get(0).currentTransactionStartOffset().isEmpty(), writers(two.get(0)));
@@ -395,7 +395,7 @@ public class Transactions {
         check(Math.abs(d.transactionStartTimeMs().getAsLong() - before) < 10_000, d);
         check(d.coordinatorId() >= 0, d);
         for (TopicPartition part : two) {
-            // Each transaction has an epoch of its own, in which sequences begin anew.
+            // Each transaction has an epoch of its own, in which sequences restart.
             ProducerState w = writers(part).get(0);
             same(w.currentTransactionStartOffset(), OptionalLong.of(part.partition() == 0 ? 3 : 0));
             check(w.producerId() == d.producerId() && w.producerEpoch() == d.producerEpoch() && w.lastSequence() == 1, w + " of " + d);
@@ -412,11 +412,11 @@ public class Transactions {
         e = failed(() -> listed(new ListTransactionsOptions().filterOnTransactionalIdPattern("(")));
         check(e instanceof InvalidRegularExpression, e);
 
-        // Who is fenced loses what is open.
+        // Fencing a producer aborts its open transaction.
         FenceProducersResult fenced = admin.fenceProducers(List.of(id));
         fenced.all().get();
         check(fenced.producerId(id).get() == d.producerId() && fenced.epochId(id).get() > d.producerEpoch(), fenced.epochId(id).get() + " after " + d);
-        settle(two);
+        waitUntilStable(two);
         same(described(id).state(), TransactionState.EMPTY);
         check(writers(two.get(0)).get(0).currentTransactionStartOffset().isEmpty(), writers(two.get(0)));
         e = failed(() -> {
@@ -451,7 +451,7 @@ public class Transactions {
                 }
             }
         }
-        settle(parts);
+        waitUntilStable(parts);
         try (Consumer<String, String> c = consumer(COMMITTED)) {
             c.assign(parts);
             c.seekToBeginning(parts);

@@ -13,7 +13,7 @@ import org.apache.kafka.streams.kstream.*;
 import org.apache.kafka.streams.state.Stores;
 
 /**
- * Kafka Streams counts words, each exactly once, while the server may be killed and started anew: it says when more than half of them are sent, goes on once it is told,
+ * Kafka Streams counts words, each exactly once, while the server may be killed and restarted: it reports when more than half of them are sent, goes on on the test's signal,
  * and in the end the counts are right.
  */
 public class WordCount {

@@ -178,7 +178,7 @@ public class Tools {
         tool(settings, "--entity-type", "clients", "--entity-default", "--alter", "--delete-config", "consumer_byte_rate");
     }
 
-    /** Passwords for both mechanisms are kept, changed, told by their iterations, and forgotten one after the other. */
+    /** Passwords for both mechanisms are stored, changed, described and deleted one after the other. */
     static void users() throws Exception {
         Main settings = kafka.admin.ConfigCommand::main;
         String[] user = {"--entity-type", "users", "--entity-name", "reader"};
@@ -207,7 +207,7 @@ public class Tools {
         check(!described.contains("byte_rate"), described);
     }
 
-    /** What is open is told, and not for the tool to end: nothing hangs. */
+    /** An open transaction is listed, but cannot be aborted: it is not hanging. */
     static void transactions() throws Exception {
         Main transactions = org.apache.kafka.tools.TransactionsCommand::main;
         Properties p = new Properties();
